@@ -173,7 +173,7 @@ def test_a_failover_keeps_acknowledged_writes_also_after_forget(nodes, tmp_path)
     assert first["disk"]["id"] == again["disk"]["id"]
     assert nodes.write(nodes.attach("first", node=B), "c", B) == 200 and nodes.content(disk, B) == "ab"
     nodes.call("DELETE", "safe", status=409, node=B)
-    eventually(lambda: nodes.send("POST", "datacenters/give-up", {"name": "dc-a"}, node=B).ok)
+    eventually(lambda: nodes.send("POST", "datacenters/give-up", {"name": "dc-a", "also_lost": ["dc-a"]}, node=B).ok)
     forgotten = nodes.cli("dc", "forget", "dc-a", "--lost", "--report", tmp_path / "lost", "--json")
     assert "safe" in json.loads(forgotten)["vdisks"]
     eventually(lambda: "has left" in nodes.attach("safe", status=409, node=B)["error"])

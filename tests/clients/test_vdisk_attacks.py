@@ -156,7 +156,7 @@ class TestTwoDatacenters:
         attached.io("write -P 1 0 4k")
         for number in "123":
             nodes.kill(f"dc-b-{number}")
-        eventually(lambda: nodes.admin("POST", "datacenters/give-up", {"name": "dc-b"}).ok)
+        eventually(lambda: nodes.admin("POST", "datacenters/give-up", {"name": "dc-b", "also_lost": ["dc-b"]}).ok)
         nodes.cli("dc", "forget", "dc-b", "--lost", "--report", tmp_path / "lost")
         use(vdisks, "plain", "write -P 2 0 4k")
         attached.io("write -P 2 4k 4k")

@@ -20,6 +20,7 @@ mod group_splits;
 mod groups;
 mod policy;
 mod recovery;
+mod removal;
 mod repair;
 mod survival;
 mod tree;
@@ -46,6 +47,7 @@ pub use groups::{
 };
 pub use policy::{LocalSet, Policy};
 pub use recovery::{LogEnd, has_majority, latest_replica, needs_restart};
+pub use removal::{Site, SiteNode, datacenters_no_longer_survived};
 pub use repair::{
     MirrorStage, RepairBudget, RepairMirror, RepairNode, RepairStage, RepairState, RepairStep, RepairVolume,
     ReplacedFile, RunningCopy, Standing, plan_repair,

@@ -309,8 +309,8 @@ pub enum NodeCommand {
     Add(NewNodeArgs),
     /// Remove a node. Its data moves to other nodes first; the command ends when nothing is left on the node.
     Remove(RemoveNodeArgs),
-    /// Replace a node with a new one. If the old node is down, it is treated as lost, and its data is copied from other
-    /// nodes and datacenters. If the old node is up, its data moves first, and then the node is removed.
+    /// Replace a node with a new one. If the old node is up, its data moves first. If it is down, it is given up for
+    /// good, and its data is copied from other nodes and datacenters. That is refused while it may have a last copy.
     Replace(ReplaceNodeArgs),
 }
 
@@ -356,7 +356,7 @@ pub struct RemoveNodeArgs {
     /// Cancel a removal that is in progress, and keep the node.
     #[arg(long)]
     pub cancel: bool,
-    /// Change nothing, and show what would move.
+    /// Change nothing, and show what would move or be lost, and what the cluster would no longer survive.
     #[arg(long, conflicts_with = "cancel")]
     pub dry_run: bool,
 }
@@ -365,6 +365,9 @@ pub struct RemoveNodeArgs {
 pub struct ReplaceNodeArgs {
     /// The name of the node to replace.
     pub old: String,
+    /// The old node will never return. Give it up, although what was stored only there is lost.
+    #[arg(long)]
+    pub lost: bool,
     #[command(flatten)]
     pub new: NewNodeArgs,
 }

@@ -3,6 +3,7 @@
 //! Invariant: each node decides about its own disks. A command for another node is forwarded to it.
 
 mod mover;
+mod removal;
 mod smart;
 mod watch;
 
@@ -95,7 +96,8 @@ impl Disks {
         let missing = self.volumes.data_disks().has_failed_disk().then(|| self.missing_volumes());
         let (disks, problem) =
             (self.volumes.data_disks().disks().into_iter().map(info).collect(), self.problem.lock().clone());
-        NodeDisks { node: self.own_name(), disks, missing_volumes: missing.unwrap_or(0) as u64, problem }
+        let missing_volumes = missing.unwrap_or(0) as u64;
+        NodeDisks { node: self.own_name(), disks, missing_volumes, problem, ..NodeDisks::default() }
     }
 
     /// The volumes that a failed disk may still be needed for. A lost segment may be assigned to any node by now.
@@ -223,15 +225,16 @@ impl Disks {
             return Err(DiskRefusal::NotFound(format!("no node {} here; see `meridian node list`", request.node)));
         }
         self.check(&request).map_err(invalid)?;
-        let DiskRequest { path, action, disk_type, device, .. } = request;
+        let DiskRequest { path, action, disk_type, device, dry_run, .. } = request;
         let known = self.volumes.data_disks().disks().into_iter().find(|disk| shown(&disk.path) == Path::new(&path));
         let (id, path) = match known {
             Some(known) => (known.id, known.path),
             None if action == DiskAction::Add => (DiskId(0), Path::new(&path).components().collect()),
             None => return Err(DiskRefusal::NotFound(format!("no disk {subject}; see `meridian disk list`"))),
         };
-        if action == DiskAction::RemoveLost {
-            self.check_rebuilt(id).await.map_err(invalid)?;
+        let cost = self.check_removal(id, action, dry_run).await.map_err(invalid)?;
+        if dry_run {
+            return Ok(cost.added_to(self.own()));
         }
         let volumes = Arc::clone(&self.volumes);
         let changed = meridian_env::spawn_blocking(move || match action {
@@ -243,7 +246,7 @@ impl Disks {
         });
         changed.await.map_err(in_words).and_then(|changed| changed.map_err(in_words)).map_err(invalid)?;
         tracing::info!(disk = subject, ?action, "a data disk has changed");
-        Ok(self.own())
+        Ok(cost.added_to(self.own()))
     }
 
     fn check(&self, request: &DiskRequest) -> Result<(), String> {
@@ -257,30 +260,6 @@ impl Disks {
             check_disk_tag(tag)?;
         }
         Ok(())
-    }
-
-    /// Checks that a disk has failed, and that nothing on it is needed any more. The order matters: the volumes of a
-    /// disk count as present until it has failed and they have been closed.
-    async fn check_rebuilt(&self, id: DiskId) -> Result<(), String> {
-        if !self.volumes.data_disks().disks().iter().any(|disk| disk.id == id && disk.failure.is_some()) {
-            return Err("it works; remove it without --lost".to_owned());
-        }
-        let volumes = Arc::clone(&self.volumes);
-        meridian_env::spawn_blocking(move || volumes.data_disks().close_failed_disks())
-            .await
-            .map_err(in_words)?
-            .map_err(in_words)?;
-        match self.missing_volumes() {
-            missing @ 1.. => Err(format!(
-                "{missing} volumes are not rebuilt yet, and it may have their only copy; wait, or add --force"
-            )),
-            _ if self.peers.may_have_last_mirrors() => {
-                Err("a datacenter is unreachable or gone, and this disk may have the last copy of its data; wait, or \
-                     add --force"
-                    .to_owned())
-            }
-            _ => Ok(()),
-        }
     }
 }
 

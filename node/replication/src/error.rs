@@ -15,6 +15,8 @@ pub enum ReplicationError {
     NodeSilent { name: String, reason: String },
     #[error("node {name} is running, or was running a moment ago; stop it first")]
     NodeRuns { name: String },
+    #[error(transparent)]
+    Loss(#[from] meridian_admin_api::LossRefused),
     #[error("{name:?} can't be the name of a node: {reason}")]
     BadNode { name: String, reason: String },
     #[error("datacenter {name}: {reason}")]
@@ -74,7 +76,7 @@ impl ReplicationError {
     /// be refused too.
     pub fn is_conflict(&self) -> bool {
         match self {
-            Self::NodeRuns { .. } => true,
+            Self::NodeRuns { .. } | Self::Loss(_) => true,
             Self::BadDatacenter { is_conflict, .. } => *is_conflict,
             Self::Nodes(error) => matches!(
                 error,

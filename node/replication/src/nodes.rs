@@ -3,17 +3,17 @@
 //! The control group commits each change. The repair process then moves the data.
 //!
 //! Invariants: a node leaves only if the remaining nodes can satisfy all replica codes; a running node is never
-//! declared lost.
+//! declared lost; a last copy is given up only if the request accepts that (`commands-ask-first`).
 
 mod inventory;
+mod losses;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_admin_api::{AddedNode, NodeEntry, RemovedNode};
+use meridian_admin_api::{AddedNode, Holder, NodeEntry, Removal, RemoveRequest, RemovedNode, ask_first};
 use meridian_control::{MapNode, NodeAddresses, NodeInfo, NodeState, VolumeRecord};
-use meridian_topology::FileHolder;
 use meridian_types::{DatacenterId, NodeId, NodeName, VolumeId};
 use meridian_wire::replication::VolumesRequest;
 
@@ -25,8 +25,6 @@ use crate::report::Reporter;
 /// The copy speed that estimates assume, in bytes per second. On common disks and networks, this speed is reached when
 /// two volumes are copied at the same time.
 const COPY_SPEED_ASSUMED: u64 = 100 << 20;
-/// How long the removal of a lost node waits for the other datacenters to list their files.
-const LOSS_REPORT_WAIT: Duration = Duration::from_secs(3);
 /// How long a node may take to respond before it is allowed to leave.
 const RESPONSE_WAIT: Duration = Duration::from_secs(3);
 
@@ -72,12 +70,13 @@ impl Nodes {
         Ok(AddedNode { id: id.0, datacenter: self.local.config.datacenter_name.to_string(), nodes })
     }
 
-    /// Lets a node leave: its data moves to other nodes, and then the node is removed. With `is_trial` nothing changes.
+    /// Lets a node leave: its data moves to other nodes, and then the node is removed.
     ///
     /// # Errors
     /// `NoSuchNode`; `NodeSilent`; `Nodes` when a replica code can't be met without the node.
-    pub async fn leave_node(&self, name: &str, is_trial: bool) -> Result<RemovedNode, ReplicationError> {
+    pub async fn leave_node(&self, request: &RemoveRequest) -> Result<RemovedNode, ReplicationError> {
         let control = &self.local.control;
+        let name = request.node.as_str();
         // The command may be repeated after the node has left.
         if let Some(node) = self.in_state(name, NodeState::Removed) {
             if control.is_lost(node) {
@@ -86,18 +85,20 @@ impl Nodes {
             return Ok(self.content(node, name.to_owned()));
         }
         if let Some(node) = self.in_state(name, NodeState::Joining) {
-            if !is_trial {
+            if !request.dry_run {
                 control.withdraw(node).await.map_err(ReplicationError::Nodes)?;
             }
             return Ok(self.content(node, name.to_owned()));
         }
         let node = self.node_named(name)?;
-        control.check_without(node.id).map_err(ReplicationError::Nodes)?;
-        let content = self.content(node.id, node.info.name.to_string());
-        if !is_trial {
-            if control.node_state(node.id) != Some(NodeState::Leaving) {
-                self.check_responds(node.id).await?;
-            }
+        let successor_rack = request.successor_rack.as_deref();
+        control.check_without(node.id, successor_rack).map_err(ReplicationError::Nodes)?;
+        let mut content = self.content(node.id, node.info.name.to_string());
+        content.no_longer_survives = control.no_longer_survived_without(node.id, successor_rack);
+        if control.node_state(node.id) != Some(NodeState::Leaving) {
+            self.check_responds(node.id).await?;
+        }
+        if !request.dry_run {
             control.leave(node.id, true).await.map_err(ReplicationError::Nodes)?;
         }
         Ok(content)
@@ -124,34 +125,22 @@ impl Nodes {
         Ok(self.content(node.id, node.info.name.to_string()))
     }
 
-    /// Declares a node permanently lost. Its replicas and mirrors are recreated from other copies. With `is_trial`
-    /// nothing changes.
+    /// Declares a node permanently lost. Its replicas and mirrors are recreated from other copies.
     ///
     /// # Errors
-    /// `NoSuchNode`; `NodeRuns`; or the reason why the control group did not commit the change.
-    pub async fn lose_node(&self, name: &str, is_trial: bool) -> Result<RemovedNode, ReplicationError> {
-        let (control, node) = (&self.local.control, self.node_named(name)?);
+    /// `NoSuchNode`; `NodeRuns`; `Loss`; or the reason why the control group did not commit the change.
+    pub async fn lose_node(&self, request: &RemoveRequest) -> Result<RemovedNode, ReplicationError> {
+        let control = &self.local.control;
+        let node = self.node_named(&request.node)?;
         // Gossip misses a node for a while after a start.
         let is_sibling = self.peers.siblings().get(node.id).is_some();
         if control.is_live(node.id) || (is_sibling && self.check_responds(node.id).await.is_ok()) {
             return Err(ReplicationError::NodeRuns { name: node.info.name.to_string() });
         }
-        let mut content = self.content(node.id, node.info.name.to_string());
-        content.stopped_groups = control.groups_without_majority(|other| other == node.id || !control.is_live(other));
-        let lost = FileHolder { datacenter: self.local.own(), node: node.id };
-        content.unreadable_bytes = self.reporter.reachable_files(LOSS_REPORT_WAIT).await.map(|census| {
-            let is_held = |volume: VolumeId| {
-                let is_replica = control.volume(volume).is_some_and(|record| record.is_on(lost.node));
-                let record = control.layouts(volume);
-                let mut places = record.iter().flat_map(|record| &record.layouts).flat_map(|placed| &placed.places);
-                is_replica
-                    || control.mirroring().mirror_node(volume) == Some(lost.node)
-                    || places.any(|it| it.node == lost.node || it.former == Some(lost.node))
-            };
-            let unreadable = census.unreadable_without(|holder| holder == lost);
-            unreadable.iter().filter(|shortfall| is_held(shortfall.volume)).map(|shortfall| shortfall.bytes).sum()
-        });
-        if !is_trial {
+        let mut content = self.losses_with(node.id, node.info.name.as_str()).await;
+        content.no_longer_survives = control.no_longer_survived_without(node.id, request.successor_rack.as_deref());
+        if !request.dry_run {
+            ask_first(Holder::Node, &content.losses, request.removal == Removal::Lost)?;
             control.repairs().lose_node(node.id).await.map_err(ReplicationError::Nodes)?;
         }
         Ok(content)
@@ -226,6 +215,8 @@ impl Nodes {
             seconds,
             unreadable_bytes: None,
             stopped_groups: Vec::new(),
+            losses: Vec::new(),
+            no_longer_survives: Vec::new(),
         }
     }
 }

@@ -34,6 +34,9 @@ macro_rules! calls {
     )*) => {
         /// The names of all calls.
         pub const NAMES: &[&str] = &[$(stringify!($name)),*];
+        /// Their methods, in the same order.
+        #[cfg(test)]
+        pub(crate) const METHODS: &[&str] = &[$(stringify!($method)),*];
 
         $(
             #[doc = $summary]

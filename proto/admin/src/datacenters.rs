@@ -64,7 +64,8 @@ pub struct DepartureRequest {
     #[serde(default)]
     pub dry_run: bool,
     /// All datacenters that are declared lost together, including `name`. Every member that is not in this list must
-    /// confirm that `name` is unreachable. The list is empty for a planned removal (`dc remove`).
+    /// confirm that `name` is unreachable. The list accepts the loss of what only `name` has. So it is
+    /// empty for a planned removal (`dc remove`), and required otherwise.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub also_lost: Vec<String>,
     /// Lists the lost writes that the responding datacenter has already reverted, instead of searching for lost writes.
@@ -105,6 +106,21 @@ pub struct DepartureProgress {
     pub homes: Vec<String>,
     /// The virtual disks that it owns. The admin API adds them to a dry run and to the last step.
     pub vdisks: Vec<String>,
+    /// The failures that the cluster survives with the datacenter, and will not survive without it, as text.
+    #[serde(default)]
+    pub no_longer_survives: Vec<String>,
+}
+
+impl DepartureProgress {
+    /// What is given up with a datacenter that does not respond. Its last writes are unknown, so this is never empty.
+    pub fn losses(&self) -> Vec<String> {
+        let Self { name, unknown_writes, .. } = self;
+        let known = if *unknown_writes > 0 { format!(" (at least {unknown_writes})") } else { String::new() };
+        vec![
+            format!("the writes of {name} that have reached no other datacenter{known}"),
+            format!("the objects whose bytes are only in {name}"),
+        ]
+    }
 }
 
 /// A lost write: no survivor has all of its bytes. It is one line in the list that `meridian dc forget` produces.
@@ -165,6 +181,9 @@ pub struct LeavingDatacenter {
     pub mirrored_bytes: u64,
     /// What the removal waits for, as text; empty when everything is stored elsewhere.
     pub waits_for: Vec<String>,
+    /// The failures that the cluster survives with the datacenter, and will not survive without it, as text.
+    #[serde(default)]
+    pub no_longer_survives: Vec<String>,
 }
 
 /// A request to start or cancel the departure of a datacenter.

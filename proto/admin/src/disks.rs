@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct NodeDisks {
     pub node: String,
     pub disks: Vec<DiskInfo>,
@@ -13,6 +13,12 @@ pub struct NodeDisks {
     pub missing_volumes: u64,
     /// Why volumes do not move between the disks as they should.
     pub problem: Option<String>,
+    /// After a removal or its dry run: everything of which the disk may have the last copy, as text.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub losses: Vec<String>,
+    /// After a removal or its dry run: the failures that the cluster will not survive without the disk, as text.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub no_longer_survives: Vec<String>,
 }
 
 /// The disks of a datacenter. Field names are part of the API.
@@ -68,6 +74,9 @@ pub struct DiskRequest {
     /// Only with `add`: the block device whose SMART report applies, such as `sdb`.
     #[serde(default)]
     pub device: Option<String>,
+    /// Only with a removal: changes nothing, and reports what it would cost.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

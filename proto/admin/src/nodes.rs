@@ -16,8 +16,10 @@ pub struct DrainRequest {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Removal {
-    /// The node is permanently lost.
+    /// The node is down, and is given up only if that loses nothing. Otherwise the response is 409, and names the loss.
     #[default]
+    Down,
+    /// The node is permanently lost, together with what only it has.
     Lost,
     /// The node's data is moved to other nodes before the node is removed.
     Leave,
@@ -36,6 +38,9 @@ pub struct RemoveRequest {
     /// Only reports which data would move, and changes nothing.
     #[serde(default)]
     pub dry_run: bool,
+    /// For a dry run: the rack of a node that will be added in its place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor_rack: Option<String>,
 }
 
 /// A node of a datacenter and its addresses. Field names are part of the API.
@@ -85,6 +90,12 @@ pub struct RemovedNode {
     /// For a lost node: the raft groups that have no majority without it and the other nodes that are down.
     #[serde(default)]
     pub stopped_groups: Vec<String>,
+    /// For a lost node: everything of which it may have the last copy, as text.
+    #[serde(default)]
+    pub losses: Vec<String>,
+    /// The failures that the cluster survives with the node, and will not survive without it, as text.
+    #[serde(default)]
+    pub no_longer_survives: Vec<String>,
 }
 
 /// One node of the queried datacenter. Field names are part of the API.

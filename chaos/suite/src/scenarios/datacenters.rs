@@ -321,7 +321,8 @@ async fn blob_changes_that_a_removal_overtakes(scene: Scene<'_>) -> Result<()> {
 async fn forgetting_beside_a_stalled_disk(scene: Scene<'_>) -> Result<()> {
     begin_with_objects(scene).await?;
     scene.kill("dc-a").await?;
-    let give_up = async || scene.send("dc-b", departure_step("give-up")).await.json();
+    let accepting = || departure_step("give-up").body(r#"{"name":"dc-a","also_lost":["dc-a"]}"#);
+    let give_up = async || scene.send("dc-b", accepting()).await.json();
     scene.until(give_up, |progress| progress["state"] == "lost").await?;
     pass(3).await;
     scene.simulator().stall_disk(scene.node("dc-c").machine.number, Duration::from_secs(90));

@@ -476,7 +476,7 @@ async fn returning_segment_relieves_a_crowded_node(scene: Scene<'_>) -> Result<(
     scene.retire(std::slice::from_ref(crowded)).await?;
     scene.heal_links(slow)?;
     scene.expect_all(name, "key", SIZES).await?;
-    scene.run(name, &format!("node replace {} dc-a-4", crowded.machine.name)).await?;
+    scene.run(name, &format!("node replace --lost {} dc-a-4", crowded.machine.name)).await?;
     scene.adopt_new_nodes()?;
     expect_stored(scene, "dc-a", (3, 0)).await
 }

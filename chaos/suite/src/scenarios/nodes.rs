@@ -103,7 +103,7 @@ async fn node_lost_after_a_seal_without_the_other_replica(scene: Scene<'_>) -> R
     pass(20).await;
     scene.retire(&scene.at("dc-a-2")).await?;
     pass(30).await;
-    scene.run("dc-a", "node replace dc-a-2 dc-a-4").await?;
+    scene.run("dc-a", "node replace --lost dc-a-2 dc-a-4").await?;
     scene.adopt_new_nodes()?;
     scene.settle().await?;
     for node in ["dc-a-1", "dc-a-3"] {

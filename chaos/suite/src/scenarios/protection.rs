@@ -259,7 +259,7 @@ async fn parity_returns_beside_lost_objects(scene: Scene<'_>) -> Result<()> {
         ["dc-a-1", "dc-a-2", "dc-a-3", "dc-a-4", "dc-a-5", "dc-a-6"].into_iter().filter(has_segment).collect();
     for (number, name) in holders[..3].iter().enumerate() {
         scene.retire(&scene.at(name)).await?;
-        scene.run("dc-a-7", &format!("node replace {name} dc-a-1{number}")).await?;
+        scene.run("dc-a-7", &format!("node replace --lost {name} dc-a-1{number}")).await?;
         scene.adopt_new_nodes()?;
         pass(60).await;
     }

@@ -74,7 +74,7 @@ pub struct RemoveDatacenterArgs {
     /// Cancel the removal and keep the datacenter.
     #[arg(long)]
     pub cancel: bool,
-    /// Change nothing, and show what is not stored elsewhere yet.
+    /// Change nothing, and show what is not stored elsewhere yet, and what the cluster would no longer survive.
     #[arg(long, conflicts_with = "cancel")]
     pub dry_run: bool,
 }
@@ -85,8 +85,9 @@ pub struct ForgetDatacenterArgs {
     /// agreement.
     #[arg(required = true, value_name = "NAME")]
     pub names: Vec<String>,
-    /// Confirm that the datacenter will never return. Its identity is never accepted again.
-    #[arg(long, required_unless_present = "dry_run")]
+    /// Confirm that the datacenter will never return. Its identity is never accepted again. Without this option,
+    /// the command only shows what would be lost, and fails.
+    #[arg(long)]
     pub lost: bool,
     /// The file for the list of lost writes, as JSON Lines. If several datacenters are named, F is a directory that
     /// receives one file for each datacenter. Default: NAME-lost.jsonl.

@@ -36,6 +36,9 @@ pub enum DiskCommand {
         /// Give it up although its volumes are not all rebuilt. What only this disk had is lost.
         #[arg(long, requires = "lost")]
         force: bool,
+        /// Change nothing, and show what would be lost, and what the cluster would no longer survive.
+        #[arg(long)]
+        dry_run: bool,
     },
 }
 

@@ -10,6 +10,7 @@ use meridian_admin_client::AdminClient;
 use meridian_types::{short_bytes, short_duration};
 use tokio::time::Instant;
 
+use super::losses::{announce, cost};
 use crate::arguments::ConnectionArgs;
 use crate::arguments::disks::{DiskCommand, DiskName};
 use crate::output::{remark, say, say_json, show, table};
@@ -18,7 +19,9 @@ const POLL: Duration = Duration::from_secs(1);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 pub async fn disk(connection: &ConnectionArgs, command: DiskCommand) -> Result<ExitCode> {
-    let of = |DiskName { node, path }, action| DiskRequest { node, path, action, disk_type: None, device: None };
+    let dry_run = matches!(command, DiskCommand::Remove { dry_run: true, .. });
+    let of =
+        |DiskName { node, path }, action| DiskRequest { node, path, action, disk_type: None, device: None, dry_run };
     let (request, outcome) = match command {
         DiskCommand::List => return list(connection).await,
         DiskCommand::Add { disk, disk_type, device } => {
@@ -31,6 +34,20 @@ pub async fn disk(connection: &ConnectionArgs, command: DiskCommand) -> Result<E
         DiskCommand::Remove { disk, .. } => (of(disk, DiskAction::ForceLost), "is given up"),
     };
     let client = connection.client_beside(&request.node)?;
+    if dry_run {
+        let node = client.change_disk(&request).await?;
+        let moved = find(&node, &request).filter(|_| request.action == DiskAction::Remove);
+        let moved = moved.map(|disk| format!(" after {} have moved", short_bytes(disk.occupied_bytes)));
+        let cost = cost(&node.losses, &node.no_longer_survives);
+        let text = format!("{} on {} would be removed{}{cost}", request.path, request.node, moved.unwrap_or_default());
+        return show(connection, &node, || text);
+    }
+    // A node of release 0.1.0 has no dry run. The request below reports any other error again.
+    if request.action == DiskAction::ForceLost
+        && let Ok(foreseen) = client.change_disk(&DiskRequest { dry_run: true, ..request.clone() }).await
+    {
+        announce(&foreseen.losses);
+    }
     if request.action == DiskAction::Remove {
         drain(&client, &request).await?;
     }
@@ -41,7 +58,8 @@ pub async fn disk(connection: &ConnectionArgs, command: DiskCommand) -> Result<E
     if let Some(other) = node.disks.iter().find(shares) {
         remark(format!("warning: it is on the same file system as {}; is the disk mounted?", other.path));
     }
-    show(connection, &node, || format!("{} on {} {outcome}", request.path, request.node))
+    let cost = cost(&[], &node.no_longer_survives);
+    show(connection, &node, || format!("{} on {} {outcome}{cost}", request.path, request.node))
 }
 
 fn find<'n>(node: &'n NodeDisks, request: &DiskRequest) -> Option<&'n DiskInfo> {

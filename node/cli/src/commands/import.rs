@@ -162,11 +162,14 @@ async fn verify(connection: &ConnectionArgs, name: &str) -> Result<ExitCode> {
 async fn cut_over(connection: &ConnectionArgs, name: &str, no_wait: bool, without_source: bool) -> Result<ExitCode> {
     let (cut_over, paused) = (Some(true), Some(false));
     let request = ChangeRequest { cut_over, paused, without_source, ..ChangeRequest::default() };
+    let client = connection.client()?;
+    let given_up = if without_source { one(&client, name).await?.objects_left } else { 0 };
+    if given_up > 0 {
+        super::losses::announce(&[format!("{given_up} versions that are not imported yet")]);
+    }
     if no_wait {
         return change(connection, name, request).await;
     }
-    let client = connection.client()?;
-    let given_up = if without_source { one(&client, name).await?.objects_left } else { 0 };
     client.change_import(name, &request).await?;
     let mut problem = String::new();
     loop {

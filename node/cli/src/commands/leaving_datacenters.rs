@@ -6,13 +6,15 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use meridian_admin_api::{AdminApi, LeaveRequest, LostHistory};
+use meridian_admin_api::{AdminApi, DepartureRequest, Holder, LeaveRequest, LostHistory, ask_first};
 use meridian_admin_client::AdminClient;
 use meridian_admin_client::departure::{Departure, Departures, ListStore};
 use meridian_admin_client::drill::time;
+use meridian_server::UsageError;
 use meridian_types::short_bytes;
 
 use self::lost_writes::ListFile;
+use super::losses::{announce, cost};
 use super::secrets::advise_rotation;
 use crate::arguments::ConnectionArgs;
 use crate::arguments::datacenters::{ForgetDatacenterArgs, RemoveDatacenterArgs};
@@ -29,9 +31,10 @@ pub async fn remove(connection: &ConnectionArgs, args: &RemoveDatacenterArgs) ->
         let request = LeaveRequest { name: name.clone(), cancel: args.cancel, dry_run: args.dry_run };
         let leaving = client.leave_datacenter(&request).await?;
         let moved = short_bytes(leaving.bytes_left + leaving.mirrored_bytes);
+        let cost = cost(&[], &leaving.no_longer_survives);
         return show(connection, &leaving, || match args.cancel {
             true => format!("{name} stays"),
-            false => format!("{name} would leave after {moved} of its data is copied to other datacenters"),
+            false => format!("{name} would leave after {moved} of its data is copied to other datacenters{cost}"),
         });
     }
     let departure = through(&client).remove(name).await?;
@@ -47,19 +50,28 @@ pub async fn remove(connection: &ConnectionArgs, args: &RemoveDatacenterArgs) ->
 pub async fn forget(connection: &ConnectionArgs, args: &ForgetDatacenterArgs) -> Result<ExitCode> {
     let client = connection.client_beyond(&args.names)?;
     let departures = through(&client);
-    if !args.dry_run {
+    let is_preview = args.dry_run || !args.lost;
+    let mut losses = Vec::new();
+    for name in args.names.iter().filter(|_| !args.dry_run) {
+        let foreseen = client.give_up_datacenter(&DepartureRequest { dry_run: true, ..DepartureRequest::of(name) });
+        losses.extend(foreseen.await?.losses());
+    }
+    if !is_preview {
+        announce(&losses);
         departures.give_up(&args.names).await?;
     }
     for name in &args.names {
         let file: &dyn ListStore = &ListFile(list_path(name, args));
-        if args.dry_run {
-            let (departure, waits_for) = departures.preview(name, args.report.is_some().then_some(file)).await?;
+        if is_preview {
+            let file = (args.dry_run && args.report.is_some()).then_some(file);
+            let (departure, waits_for) = departures.preview(name, file).await?;
             report(connection, &departure, &waits_for)?;
         } else {
             report(connection, &departures.forget(name, file).await?, &[])?;
             advise_rotation(name);
         }
     }
+    ask_first(Holder::Datacenter, &losses, args.lost).map_err(|refused| UsageError(refused.to_string()))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -113,6 +125,7 @@ fn report(connection: &ConnectionArgs, departure: &Departure, waits_for: &[Strin
     for disk in &departure.vdisks {
         text += &format!("\nThe virtual disk {disk} belongs to it: use `meridian vdisk failover`, then delete {disk}");
     }
+    text += &cost(&[], &departure.no_longer_survives);
     for reason in waits_for {
         text += &format!("\nNot final: {reason}");
     }

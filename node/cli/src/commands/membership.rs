@@ -6,8 +6,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
+use http::StatusCode;
 use meridian_admin_api::{
-    AddedNode, AdminApi, NodeEntry, NodeListing, Removal, RemoveRequest, RemovedNode, StatusQuery,
+    AddedNode, AdminApi, Holder, NodeEntry, NodeListing, Removal, RemoveRequest, RemovedNode, StatusQuery, ask_first,
 };
 use meridian_admin_client::AdminClient;
 use meridian_server::UsageError;
@@ -17,6 +18,7 @@ use meridian_types::{short_bytes, short_duration};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use super::losses::{announce, cost};
 use super::secrets::advise_rotation;
 use crate::arguments::{ConnectionArgs, NewNodeArgs, RemoveNodeArgs, ReplaceNodeArgs};
 use crate::client::cluster_directory;
@@ -83,8 +85,8 @@ async fn join(
     report(connection, &Addition { name, datacenter, id, config, bytes, replaces: None })
 }
 
-/// Replaces a node with a new one. If the old node is not live, it is treated as lost and is removed immediately.
-/// Otherwise it is removed once its data has moved to other nodes.
+/// Replaces a node with a new one. If the old node is not live, it is given up immediately. Otherwise it is removed
+/// once its data has moved to other nodes. A dry run comes first, so that a refusal leaves nothing behind.
 pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Result<ExitCode> {
     let directory = open(connection, &args.new)?;
     let client = client(connection, &directory)?;
@@ -99,22 +101,35 @@ pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Res
     })?;
     let addresses = addresses(&args.new);
     let entry = directory.entry(&args.new.name, args.new.rack.as_deref().unwrap_or(&old.rack), &addresses)?;
-    let is_lost = old.gossip != "live";
-    let removal = if is_lost { Removal::Lost } else { Removal::Leave };
-    let remove = async |dry_run| {
-        let request = RemoveRequest { node: args.old.clone(), removal, dry_run };
-        client.remove_node(&request).await
+    let removal = match old.gossip.as_str() {
+        _ if args.lost => Removal::Lost,
+        "live" => Removal::Leave,
+        _ => Removal::Down,
     };
+    let is_lost = removal != Removal::Leave;
+    let request = RemoveRequest { node: args.old.clone(), removal, dry_run: false, successor_rack: None };
+    // A node of release 0.1.0 refuses the field, so it is sent only where the result depends on it.
+    let successor_rack = Some(entry.rack.clone()).filter(|_| args.new.dry_run || !is_lost);
+    let foreseen = client.remove_node(&RemoveRequest { dry_run: true, successor_rack, ..request.clone() }).await?;
     let (name, datacenter, bytes) = (args.new.name.clone(), directory.datacenter().to_owned(), old.bytes);
     if args.new.dry_run {
-        let replaces = Some(remove(true).await?);
+        let replaces = Some(foreseen);
         return report(connection, &Addition { name, datacenter, id: None, config: None, bytes, replaces });
     }
     check_free(&directory, &name)?;
+    ask_first(Holder::Node, &foreseen.losses, args.lost)?;
+    announce(&foreseen.losses);
     // Add the new node before removing the old one. The old node's data is then copied directly to the new node, and
     // not to another node first.
     let added = register(&client, &entry, if is_lost { MAP_WAIT_MAX } else { Duration::ZERO }).await?;
-    let replaces = Some(remove(false).await?);
+    let replaces = match client.remove_node(&request).await {
+        Err(error) if error.status == Some(StatusCode::CONFLICT) => {
+            // Something has changed since the dry run, and repair would wait for the new node.
+            client.remove_node(&RemoveRequest { node: name.clone(), removal: Removal::Leave, ..request }).await?;
+            anyhow::bail!("{error}. {name} is withdrawn, and its name can't be used again");
+        }
+        removed => Some(removed?),
+    };
     let is_gone = Some(args.old.as_str()).filter(|_| is_lost);
     let (id, config) = (Some(added.id), Some(directory.write(&added, &addresses, is_gone)?));
     advise_rotation(&args.old);
@@ -149,7 +164,10 @@ fn report(connection: &ConnectionArgs, addition: &Addition) -> Result<ExitCode> 
     let moved = short_bytes(*bytes);
     match (config, replaces) {
         (None, None) => say(format!("{name} would join {datacenter}; about {moved} would move to it"))?,
-        (None, Some(old)) => say(format!("{name} would replace {}; {}", old.name, amount(old)))?,
+        (None, Some(old)) => {
+            let cost = cost(&old.losses, &old.no_longer_survives);
+            say(format!("{name} would replace {}; {}{cost}", old.name, amount(old)))?
+        }
         (Some(config), _) => {
             if let Some(old) = replaces {
                 say(format!("{name} replaces {}; {}", old.name, amount(old)))?;
@@ -190,12 +208,16 @@ pub async fn remove(connection: &ConnectionArgs, args: &RemoveNodeArgs) -> Resul
         (false, true) => Removal::Cancel,
         (false, false) => Removal::Leave,
     };
-    let request = RemoveRequest { node: args.node.clone(), removal, dry_run: args.dry_run };
+    let request = RemoveRequest { node: args.node.clone(), removal, dry_run: args.dry_run, successor_rack: None };
+    if args.lost && !args.dry_run {
+        announce(&client.remove_node(&RemoveRequest { dry_run: true, ..request.clone() }).await?.losses);
+    }
     let removed = client.remove_node(&request).await?;
     let waits = removal == Removal::Leave && !args.dry_run;
     if waits {
         if !connection.json {
-            remark(format!("{} is leaving; {}", removed.name, amount(&removed)));
+            let cost = cost(&[], &removed.no_longer_survives);
+            remark(format!("{} is leaving; {}{cost}", removed.name, amount(&removed)));
         }
         wait_until_gone(&client, &removed.name).await?;
     }
@@ -206,10 +228,14 @@ pub async fn remove(connection: &ConnectionArgs, args: &RemoveNodeArgs) -> Resul
         say_json(&removed)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let RemovedNode { name, .. } = &removed;
+    let RemovedNode { name, losses, no_longer_survives, .. } = &removed;
     say(match removal {
-        _ if args.dry_run => format!("{name} would be removed; {}", amount(&removed)),
-        Removal::Lost => format!("{name} is removed; {}: see `meridian repair status`", amount(&removed)),
+        _ if args.dry_run => {
+            format!("{name} would be removed; {}{}", amount(&removed), cost(losses, no_longer_survives))
+        }
+        Removal::Down | Removal::Lost => {
+            format!("{name} is removed; {}: see `meridian repair status`", amount(&removed))
+        }
         Removal::Cancel => format!("{name} stays"),
         Removal::Leave => format!("{name} is removed, and nothing is left on it; stop it and delete its directory"),
     })?;

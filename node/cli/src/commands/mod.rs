@@ -17,6 +17,7 @@ mod jobs;
 mod kms;
 mod layouts;
 mod leaving_datacenters;
+mod losses;
 mod membership;
 mod mount;
 mod remotes;

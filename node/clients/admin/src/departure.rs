@@ -57,6 +57,9 @@ pub struct Departure {
     /// The snapshots, forks and windows that include lost writes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub history: Vec<LostHistory>,
+    /// In a preview: the failures that the cluster will not survive without the datacenter.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub no_longer_survives: Vec<String>,
     /// Where the list of lost writes is.
     pub report: Option<String>,
 }
@@ -122,7 +125,8 @@ impl Departures<'_> {
         self.fetch_undecodable(&mut list, name, true).await?;
         store.map(|store| save(store, &list, &state)).transpose()?;
         let departure = Departure::of(name, &state, &state, Listed::of(&list), store.map(ToString::to_string));
-        Ok((Departure { history: self.lost_history(&state, true).await?, ..departure }, state.waits_for))
+        let history = self.lost_history(&state, true).await?;
+        Ok((Departure { history, no_longer_survives: state.no_longer_survives, ..departure }, state.waits_for))
     }
 
     /// Lists the writes that are lost with a datacenter, reverts their keys, and forgets the datacenter.
@@ -355,6 +359,7 @@ impl Departure {
             homes: now.homes.clone(),
             vdisks: now.vdisks.clone(),
             history: Vec::new(),
+            no_longer_survives: Vec::new(),
             report,
         }
     }
@@ -403,7 +408,7 @@ mod tests {
             unknown_writes: 3,
             bytes_on_one_disk: 4096,
             homes: vec!["photos".to_owned()],
-            vdisks: Vec::new(),
+            ..DepartureProgress::default()
         };
         let listed = Listed { lost: 7, replaced_by_older: 2, undecodable: 0 };
         let departure = Departure::of("dc-a", &state("forgotten"), &state("lost"), listed, None);

@@ -10,6 +10,7 @@ mod layouts;
 pub(crate) mod membership;
 pub(crate) mod mirrors;
 pub(crate) mod recovery;
+mod removals;
 pub(crate) mod volumes;
 
 use std::sync::Arc;

@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::try_join_all;
 use meridian_admin_api::{
-    DepartureProgress, DepartureRequest, FallBackPage, LostWriteListing, LostWritePage, OlderVersion,
+    DepartureProgress, DepartureRequest, FallBackPage, Holder, LostWriteListing, LostWritePage, OlderVersion, ask_first,
 };
 use meridian_index::{
     DatacenterRow, DatacenterState, ForgottenAt, Having, LostBytes, LostPage, LostVersion, LostWriteRow, ObjectOutcome,
@@ -96,7 +96,7 @@ impl Datacenters {
     ///
     /// # Errors
     /// `NoSuchDatacenter`; `BadDatacenter` if the request names the local datacenter, or a datacenter that may still be
-    /// running.
+    /// running; `Loss` unless `also_lost` names it.
     pub async fn give_up_datacenter(&self, request: &DepartureRequest) -> Result<DepartureProgress, ReplicationError> {
         let name = request.name.as_str();
         let (row, before) = self.row_of(name).await?;
@@ -112,9 +112,13 @@ impl Datacenters {
         // Check that the datacenter is really lost. A request from `dc remove` skips this check: the datacenter is then
         // `leaving`, and `also_lost` is empty.
         if row.state != DatacenterState::Leaving || !request.also_lost.is_empty() {
-            let also_lost = self.peers.resolve(&request.also_lost)?.into_iter().map(|(id, _)| id).collect();
+            let also_lost: BTreeSet<_> =
+                self.peers.resolve(&request.also_lost)?.into_iter().map(|(id, _)| id).collect();
             if let Some(reason) = self.reason_to_keep(name, row.id, &also_lost).await {
                 return Err(Self::conflict(name, reason));
+            }
+            if !also_lost.contains(&row.id) {
+                ask_first(Holder::Datacenter, &self.departure(name).await?.losses(), false)?;
             }
         } else {
             self.check_handed_over(name, row.id).await?;
@@ -147,6 +151,7 @@ impl Datacenters {
             bytes_on_one_disk: survivors.bytes_on_one_disk(),
             homes: self.homes_in(row.id).await?,
             vdisks: Vec::new(),
+            no_longer_survives: self.no_longer_survived_without(row.id),
         })
     }
 

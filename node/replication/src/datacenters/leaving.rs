@@ -135,7 +135,22 @@ impl Datacenters {
             }
         }
         let state = self.local.state_of(id).name().to_owned();
-        Ok(LeavingDatacenter { name: name.to_owned(), state, writes_left, bytes_left, mirrored_bytes, waits_for })
+        Ok(LeavingDatacenter {
+            name: name.to_owned(),
+            state,
+            writes_left,
+            bytes_left,
+            mirrored_bytes,
+            waits_for,
+            no_longer_survives: self.no_longer_survived_without(id),
+        })
+    }
+
+    /// What the cluster survives with the datacenter `id`, and not without it.
+    pub(super) fn no_longer_survived_without(&self, id: DatacenterId) -> Vec<String> {
+        let all = self.peers.sources().ids().into_iter().chain([self.local.own()]);
+        let staying = all.filter(|other| *other != id && self.local.state_of(*other) == DatacenterState::Member);
+        meridian_topology::datacenters_no_longer_survived(self.local.control.default_code(), staying.count())
     }
 
     /// The bytes of forgotten datacenters that `datacenter` must still hand over. A datacenter that does not report its

@@ -95,6 +95,20 @@ pub struct RecoveryReport {
     pub problems: BTreeSet<String>,
 }
 
+impl RecoveryReport {
+    fn loss_in_words(&self) -> String {
+        let is_short = |volume: &&VolumeReport| volume.length.is_none_or(|length| volume.kept < length);
+        let losses = [
+            format!("the latest changes of {} partitions", self.partitions.len()),
+            format!(
+                "the objects in {} volumes that have no complete copy",
+                self.volumes.iter().filter(is_short).count()
+            ),
+        ];
+        format!("warning: {}", meridian_admin_api::loss_in_words(&losses))
+    }
+}
+
 #[derive(Debug, Serialize)]
 pub struct PartitionReport {
     /// The number of the partition, or `catalog`.
@@ -150,6 +164,10 @@ pub async fn recover(config: &NodeConfig, request: RecoveryRequest<'_>) -> Resul
     let trial = recovery.plan(&others, request.accepts_empty).await.map_err(with_advice)?;
     if request.is_trial {
         return recovery.run(&others, trial, None).await;
+    }
+    // After an interruption, the first run has named the loss, and some groups have restarted already.
+    if !is_resumed {
+        (request.progress)(&recovery.run(&others, trial, None).await?.loss_in_words());
     }
     (request.progress)("stopping the surviving nodes");
     let planned = async {

@@ -31,7 +31,7 @@ pub async fn lose_stub_and_segments(scene: Scene<'_>, place: &str) -> Result<Nod
 
 pub async fn replace_first(scene: Scene<'_>, nodes: &Nodes) -> Result<()> {
     let lost = &nodes[0].machine.name;
-    scene.run(&nodes[2].machine.name, &format!("node replace {lost} {}4", &lost[..lost.len() - 1])).await?;
+    scene.run(&nodes[2].machine.name, &format!("node replace --lost {lost} {}4", &lost[..lost.len() - 1])).await?;
     scene.adopt_new_nodes()?;
     scene.settle().await
 }

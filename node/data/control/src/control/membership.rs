@@ -80,11 +80,12 @@ impl Control {
         }
     }
 
-    /// Whether the replica codes of all volumes can still be met if `node` is removed.
+    /// Whether the replica codes of all volumes can still be met if `node` is removed, and another one is perhaps
+    /// added in `successor_rack`.
     ///
     /// # Errors
     /// `Placement` says what is missing.
-    pub fn check_without(&self, node: NodeId) -> Result<(), ControlError> {
+    pub fn check_without(&self, node: NodeId, successor_rack: Option<&str>) -> Result<(), ControlError> {
         let registry = self.inner.proposing.registry();
         let (datacenter, name) = (self.inner.config.datacenter, self.inner.config.datacenter_name.clone());
         let mut tree = Tree::default();
@@ -97,6 +98,9 @@ impl Control {
         for node in staying {
             let rack = &node.addresses.info.rack;
             tree.add_node(datacenter, rack, node.id, Node { live: true, free_bytes: 0 })?;
+        }
+        if let Some(rack) = successor_rack {
+            tree.add_node(datacenter, rack, node, Node { live: true, free_bytes: 0 })?;
         }
         for code in registry.codes_in_use().into_iter().chain([self.inner.config.code]) {
             Policy::new(code, 0).select_local(&tree, datacenter, None)?;

@@ -43,11 +43,15 @@ async fn remove_node_in(
 }
 
 pub(super) async fn remove_node(state: AdminState, request: Sent<RemoveRequest>) -> Reply<RemovedNode> {
-    let RemoveRequest { node, removal, dry_run } = request.read()?;
-    changed(match removal {
-        Removal::Lost => state.replication.nodes.lose_node(&node, dry_run).await,
-        Removal::Leave => state.replication.nodes.leave_node(&node, dry_run).await,
-        Removal::Cancel => state.replication.nodes.keep_node(&node).await,
+    let request = request.read()?;
+    if request.successor_rack.is_some() && !request.dry_run {
+        return Err(Refusal::bad_request("only a dry run takes successor_rack; add the successor first"));
+    }
+    changed(match request.removal {
+        Removal::Down | Removal::Lost => state.replication.nodes.lose_node(&request).await,
+        Removal::Leave => state.replication.nodes.leave_node(&request).await,
+        Removal::Cancel if request.dry_run => return Err(Refusal::bad_request("a cancellation has no dry run")),
+        Removal::Cancel => state.replication.nodes.keep_node(&request.node).await,
     })
 }
 

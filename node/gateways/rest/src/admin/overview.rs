@@ -172,7 +172,7 @@ mod tests {
         let disks =
             vec![disk(active, 1), disk(active, 1), disk(DiskCondition::Draining, 2), disk(DiskCondition::Failed, 3)];
         assert_eq!(marked(&disks[0]), (DiskMark::Full, 9));
-        let node = NodeDisks { node: String::new(), disks, missing_volumes: 0, problem: None };
+        let node = NodeDisks { disks, ..NodeDisks::default() };
         assert_eq!(space_of(&node), Space { used_bytes: 3, free_bytes: 10 });
     }
 }
