@@ -395,6 +395,11 @@ impl ClockGuard {
         }
     }
 
+    /// False while most peers disagree with the wall clock.
+    pub fn is_not_outvoted(&self) -> bool {
+        self.peers_disagree.is_none()
+    }
+
     fn check_restart(&mut self, wall: Timestamp) -> Result<(), ClockError> {
         match self.restart_until {
             Some(until) if floor_ms(wall) <= until => {

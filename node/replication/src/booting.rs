@@ -31,6 +31,7 @@ use tonic::{Code, Status};
 
 use crate::config::{PeerNode, ReplicationConfig};
 use crate::error::ReplicationError;
+use crate::peers::hear_site_time;
 
 /// The longest that a boot waits for other nodes.
 const QUERY_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -159,6 +160,7 @@ pub async fn query_peers(
     disk: DiskState,
 ) -> Result<PeerReports, ReplicationError> {
     let until = Instant::now() + QUERY_WAIT_MAX;
+    clock.set_alone(config.peers.is_empty());
     let slow = Mutex::default();
     let caller = (config, identity, clock, disk);
     let mut requests = FuturesUnordered::new();
@@ -189,6 +191,9 @@ pub async fn query_peers(
             if sibling.is_none() || config.peers.is_empty() {
                 clock.confirm(Timestamp::from_raw(reply.wall));
             }
+            if sibling.is_some() {
+                hear_site_time(clock, reply.wall, reply.site_time);
+            }
             reports.add(reply);
             map_version = map_version.max(reports.take_map(config.local.datacenter, &reply.cluster_map));
         }
@@ -201,7 +206,7 @@ pub async fn query_peers(
     reports.add_earlier(&slow.lock());
     reports.clocks = siblings_ms.len() + others_ms.len();
     if config.peers.is_empty() && config.siblings.is_empty() {
-        clock.confirm(clock.wall());
+        clock.confirm(clock.shown());
     }
     if let Some(error) = clock.check_peers(&siblings_ms, &others_ms).err().or_else(|| clock.refusal()) {
         tracing::error!(%error, "this node's clock is wrong at startup; writes are refused until it is right");
@@ -253,7 +258,7 @@ async fn query_peer(
     let query = |index: usize| async move {
         tokio::time::sleep(RETRY_PAUSE * index as u32).await;
         loop {
-            let (requested_at, began) = (clock.wall(), Instant::now());
+            let (requested_at, began) = (clock.shown(), Instant::now());
             let (caller, unused_disk) = (config.local.caller(), disk == DiskState::Unused);
             let request = BootRequest { caller, unused_disk };
             match boot(&channels[index], request.clone(), QUERY_WAIT_MAX).await {
@@ -265,7 +270,7 @@ async fn query_peer(
                     continue;
                 }
                 Ok(reply) => {
-                    let offset_ms = offset_ms(requested_at, clock.wall(), Timestamp::from_raw(reply.wall));
+                    let offset_ms = offset_ms(requested_at, clock.shown(), Timestamp::from_raw(reply.wall));
                     let others = channels.iter().enumerate().filter(|(other, _)| unused_disk && *other != index);
                     let others =
                         join_all(others.map(|(_, channel)| boot(channel, request.clone(), ROUND_TRIP_MAX))).await;

@@ -203,6 +203,12 @@ impl Datacenters {
         if nodes.is_empty() || nodes.len() > DATACENTER_NODES_MAX {
             return Err(refused(format!("it needs 1 to {DATACENTER_NODES_MAX} nodes")));
         }
+        if let Some(setting_s) = self.local.clock.setting_for_lead_s() {
+            return Err(refused(format!(
+                "it would refuse the stamps of this datacenter, which has written with a date in the future; first set \
+                 timing.clock_ahead_until_s = {setting_s} at every node, and restart them"
+            )));
+        }
         let joined = if entry.no_copies { Joined::WithoutCopies } else { Joined::Later };
         let rows = self.catalog_rows().await?;
         // Retry for a while, because the nodes of the other datacenters are not known right after a cluster starts.

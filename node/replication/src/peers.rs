@@ -28,7 +28,7 @@ pub(crate) use bulk_paths::{
     prefix_path,
 };
 pub use bulk_paths::{RANGE_BYTES_MAX, range_path};
-pub(crate) use clocks::ClockCheck;
+pub(crate) use clocks::{ClockCheck, hear_site_time, site_time_message};
 pub(crate) use committed_lengths::KnownFiles;
 pub(crate) use file_list::NodeVolume;
 pub(crate) use messages::{

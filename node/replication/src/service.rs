@@ -510,7 +510,8 @@ impl ReplicationRpc for ReplicationService {
         let is_sibling = peer.datacenter == self.local.datacenter;
         let bootstrapped_again = bootstrapped_again.filter(|_| is_sibling).map_or(0, |incarnation| incarnation.0);
         Ok(Response::new(BootReply {
-            wall: self.clock.wall().raw(),
+            wall: self.clock.shown().raw(),
+            site_time: crate::peers::site_time_message(&self.clock),
             remembered_boot_counter: remembered.map_or(0, |boot| boot.boot_counter),
             remembered_incarnation: remembered.map_or(0, |boot| boot.incarnation.0),
             unused_disk: disk == DiskState::Unused,

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! two slots of 4096 bytes; in each: length u8 | record(ClockBound, 1): counter, bound
+//!     and in a cluster of one datacenter: length u8 | record(ClockBound, 1): trusted time, step, rest of its probation
 //! a third slot, once the datacenter was declared lost: length u8 | record(ClockBound, 1): true
 //! ```
 //!
@@ -20,6 +21,7 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use meridian_replicator::TimeNote;
 use meridian_types::{RecordKind, Timestamp, decode_record, encode_record};
 
 use crate::disk::replace_file;
@@ -47,6 +49,8 @@ pub(crate) struct BoundFile {
     file: Arc<dyn DiskFile>,
     counter: u64,
     is_given_up: bool,
+    /// What the previous process has left beside its bound.
+    note: Option<TimeNote>,
 }
 
 impl BoundFile {
@@ -55,7 +59,7 @@ impl BoundFile {
         let file = match disk.open(path) {
             Err(error) if error.is_not_found() => {
                 let mut first = vec![0; SLOT_SIZE * SLOTS as usize];
-                first[..SLOT_SIZE].copy_from_slice(&bound_slot(0, Timestamp::ZERO));
+                first[..SLOT_SIZE].copy_from_slice(&bound_slot(0, Timestamp::ZERO, None));
                 replace_file(disk, path, &first)?;
                 disk.open(path)?
             }
@@ -81,12 +85,17 @@ impl BoundFile {
         // A damaged third slot counts as missing. That is safe, because the other datacenters repeat their notice that
         // this datacenter was given up.
         let is_given_up = read_slot(GIVEN_UP_OFFSET)? == given_up_slot();
-        Ok((Self { file, counter, is_given_up }, (bound != Timestamp::ZERO).then_some(bound)))
+        let note = decode_note(&read_slot(counter % SLOTS * SLOT_SIZE as u64)?);
+        Ok((Self { file, counter, is_given_up, note }, (bound != Timestamp::ZERO).then_some(bound)))
     }
 
     /// Whether the datacenter was given up by the others, as far as this node has learned.
     pub(crate) fn is_given_up(&self) -> bool {
         self.is_given_up
+    }
+
+    pub(crate) fn note(&self) -> Option<TimeNote> {
+        self.note
     }
 
     /// Durably records that the datacenter was given up.
@@ -97,33 +106,44 @@ impl BoundFile {
         Ok(())
     }
 
-    /// Makes `bound` durable.
-    pub(crate) fn write(&mut self, bound: Timestamp) -> Result<(), DiskError> {
+    /// Makes `bound` and `note` durable together.
+    pub(crate) fn write(&mut self, bound: Timestamp, note: Option<TimeNote>) -> Result<(), DiskError> {
         let counter = self.counter + 1;
-        self.file.write_at(&[IoSlice::new(&bound_slot(counter, bound))], counter % SLOTS * SLOT_SIZE as u64)?;
+        self.file.write_at(&[IoSlice::new(&bound_slot(counter, bound, note))], counter % SLOTS * SLOT_SIZE as u64)?;
         self.file.sync_data()?;
         self.counter = counter;
         Ok(())
     }
 }
 
-fn bound_slot(counter: u64, bound: Timestamp) -> Vec<u8> {
-    slot_of(&encode_record(RecordKind::ClockBound, &(counter, bound)))
+fn bound_slot(counter: u64, bound: Timestamp, note: Option<TimeNote>) -> Vec<u8> {
+    let mut records = vec![encode_record(RecordKind::ClockBound, &(counter, bound))];
+    records.extend(note.map(|it| encode_record(RecordKind::ClockBound, &(it.trusted, it.step_ms, it.left_ms))));
+    slot_of(&records)
 }
 
 fn given_up_slot() -> Vec<u8> {
-    slot_of(&encode_record(RecordKind::ClockBound, &true))
+    slot_of(&[encode_record(RecordKind::ClockBound, &true)])
 }
 
-fn slot_of(record: &[u8]) -> Vec<u8> {
-    let mut slot = vec![u8::try_from(record.len()).expect("a record fits in 255 bytes")];
-    slot.extend_from_slice(record);
+fn slot_of(records: &[Vec<u8>]) -> Vec<u8> {
+    let mut slot = Vec::new();
+    for record in records {
+        slot.push(u8::try_from(record.len()).expect("a record fits in 255 bytes"));
+        slot.extend_from_slice(record);
+    }
     slot.resize(SLOT_SIZE, 0);
     slot
 }
 
 fn decode_bound(slot: &[u8]) -> Result<(u64, Timestamp), String> {
     decode_record(RecordKind::ClockBound, record_in(slot)?).map_err(|error| error.to_string())
+}
+
+fn decode_note(slot: &[u8]) -> Option<TimeNote> {
+    let rest = slot.get(1 + record_in(slot).ok()?.len()..)?;
+    let (trusted, step_ms, left_ms) = decode_record(RecordKind::ClockBound, record_in(rest).ok()?).ok()?;
+    Some(TimeNote { trusted, step_ms, left_ms })
 }
 
 fn record_in(slot: &[u8]) -> Result<&[u8], &'static str> {
@@ -144,7 +164,7 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let slot = bound_slot(7, Timestamp::from_raw(300));
+        let slot = bound_slot(7, Timestamp::from_raw(300), None);
         assert_eq!(slot[..6], [9, 18, 1, 7, 0xac, 0x02]);
         assert_eq!(u32::from_le_bytes(slot[6..10].try_into().unwrap()), 2_771_045_639);
         assert!(slot[10..].iter().all(|byte| *byte == 0) && slot.len() == SLOT_SIZE);
@@ -155,10 +175,10 @@ mod tests {
     fn the_given_up_flag_is_durable_and_a_damaged_flag_does_not_affect_the_bound() {
         let disk = SimulatedFileSystem::new();
         let (mut file, _) = open(&disk);
-        file.write(Timestamp::from_raw(10)).unwrap();
+        file.write(Timestamp::from_raw(10), None).unwrap();
         assert!(!open(&disk).0.is_given_up());
         file.write_given_up().unwrap();
-        file.write(Timestamp::from_raw(20)).unwrap();
+        file.write(Timestamp::from_raw(20), None).unwrap();
         let (file, bound) = open(&disk);
         assert_eq!((file.is_given_up(), bound), (true, Some(Timestamp::from_raw(20))));
         disk.corrupt(Path::new(PATH), |bytes| bytes[GIVEN_UP_OFFSET as usize + 3] ^= 1);
@@ -167,12 +187,28 @@ mod tests {
     }
 
     #[test]
+    fn a_note_follows_its_bound_and_ends_with_it() {
+        let note = TimeNote { trusted: Timestamp::from_raw(200), step_ms: 3, left_ms: 2 };
+        let mut slot = bound_slot(7, Timestamp::from_raw(300), Some(note));
+        assert_eq!(slot[10..17], [10, 18, 1, 0xc8, 0x01, 3, 2]);
+        slot[15] ^= 1;
+        assert_eq!((decode_note(&slot), decode_bound(&slot)), (None, Ok((7, Timestamp::from_raw(300)))));
+
+        let disk = SimulatedFileSystem::new();
+        let (mut file, _) = open(&disk);
+        file.write(Timestamp::from_raw(300), Some(note)).unwrap();
+        assert_eq!(open(&disk).0.note(), Some(note));
+        file.write(Timestamp::from_raw(400), None).unwrap();
+        assert_eq!(open(&disk).0.note(), None);
+    }
+
+    #[test]
     fn the_last_bound_is_read_back() {
         let disk = SimulatedFileSystem::new();
         let (mut file, bound) = open(&disk);
         assert_eq!(bound, None);
         for raw in 1..=5 {
-            file.write(Timestamp::from_raw(raw)).unwrap();
+            file.write(Timestamp::from_raw(raw), None).unwrap();
         }
         assert_eq!(open(&disk).1, Some(Timestamp::from_raw(5)));
     }
@@ -184,7 +220,7 @@ mod tests {
             disk.cut_power_after(seed % 20);
             let mut durable = 0;
             if let Ok((mut file, _)) = BoundFile::open(&*disk, Path::new(PATH)) {
-                while file.write(Timestamp::from_raw(durable + 1)).is_ok() {
+                while file.write(Timestamp::from_raw(durable + 1), None).is_ok() {
                     durable += 1;
                 }
             }
@@ -198,8 +234,8 @@ mod tests {
     fn one_damaged_slot_is_tolerated_and_two_are_rejected() {
         let disk = SimulatedFileSystem::new();
         let (mut file, _) = open(&disk);
-        file.write(Timestamp::from_raw(10)).unwrap();
-        file.write(Timestamp::from_raw(20)).unwrap();
+        file.write(Timestamp::from_raw(10), None).unwrap();
+        file.write(Timestamp::from_raw(20), None).unwrap();
         disk.corrupt(Path::new(PATH), |bytes| bytes[SLOT_SIZE + 3] ^= 1);
         assert_eq!(open(&disk).1, Some(Timestamp::from_raw(20)));
         disk.corrupt(Path::new(PATH), |bytes| bytes[3] ^= 1);

@@ -11,6 +11,8 @@
 //!   (failed-sync-is-final).
 //! - The lock is never held across I/O.
 
+mod one_site;
+
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -22,6 +24,7 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::{Notify, watch};
 
 use crate::bound::{BoundError, BoundFile};
+use crate::hybrid::one_site::OneSite;
 use crate::{Clock, FileSystem, Thread, local_disk};
 
 /// The longest time that a waiter sleeps before it tries again. The waiter wakes earlier when the bound advances.
@@ -62,6 +65,7 @@ struct Shared {
     step_wait_until_ms: AtomicU64,
     /// See `RunAhead`.
     ahead_until_unix_ms: AtomicU64,
+    site: OneSite,
 }
 
 struct State {
@@ -104,6 +108,7 @@ impl HybridClock {
             given_up: AtomicBool::new(is_given_up),
             step_wait_until_ms: AtomicU64::new(0),
             ahead_until_unix_ms: AtomicU64::new(0),
+            site: OneSite::new(file.note()),
         });
         let thread = Thread::spawn("clock-bound".to_owned(), Arc::clone(&shared).persist(file));
         let thread = thread.map_err(|error| crate::DiskError::io("start the thread of", path, error))?;
@@ -170,7 +175,7 @@ impl HybridClock {
     /// `Skewed` if the stamp is further ahead of the wall clock than allowed. The clock is then unchanged.
     pub fn observe_remote(&self, remote: Timestamp) -> Result<(), ClockError> {
         let mut state = self.shared.state.lock();
-        state.guard.observe_remote(self.wall(), remote)
+        state.guard.observe_remote(self.wall().max(self.shown()), remote)
     }
 
     /// Checks that a remote stamp is not too far ahead of the local wall clock. Does not advance the clock.
@@ -178,7 +183,7 @@ impl HybridClock {
     /// # Errors
     /// `Skewed`.
     pub fn check_remote(&self, remote: Timestamp) -> Result<(), ClockError> {
-        self.shared.state.lock().guard.check_remote(self.wall(), remote)
+        self.shared.state.lock().guard.check_remote(self.wall().max(self.shown()), remote)
     }
 
     /// Whether a remote clock is ahead by more than the allowed skew. `offset_ms` is the remote clock minus the local
@@ -219,11 +224,13 @@ impl HybridClock {
     }
 
     /// The time by which Meridian decides that data has expired: one that the clock of a witness has reached too. It is
-    /// zero until a witness has responded, and while this node's clock can't be trusted.
+    /// zero until a witness has responded, and while this node's clock can't be trusted. In a cluster of one
+    /// datacenter, it also leaves out a step of the date that is on probation (`SiteTime`).
     pub fn confirmed(&self) -> Timestamp {
         let (mut state, date) = (self.shared.state.lock(), self.date());
         let trust = self.shared.check_wall(&mut state, date).and_then(|()| state.guard.check_belief());
-        trust.map_or(Timestamp::ZERO, |()| state.guard.confirmed(date, self.monotonic_ms()))
+        let trusted = self.shared.of_site(|time, now| time.trusted(now)).unwrap_or(date);
+        trust.map_or(Timestamp::ZERO, |()| state.guard.confirmed(date, self.monotonic_ms()).min(trusted))
     }
 
     /// Why this node issues no stamps, if its clock is the reason.
@@ -232,6 +239,7 @@ impl HybridClock {
             return Some(ClockError::DiskWentBack);
         }
         let (mut state, date) = (self.shared.state.lock(), self.date());
+        self.shared.follow(state.guard.last());
         let wait_ms = self.earlier_bound.ms_since(self.wall());
         let wait = ClockError::RestartWait { until: self.earlier_bound, wait_ms };
         let distrust = self.shared.check_wall(&mut state, date).and_then(|()| state.guard.check_belief()).err();
@@ -239,8 +247,14 @@ impl HybridClock {
         refusal.or_else(|| self.retry_after(&wait).is_none().then_some(wait))
     }
 
-    /// The present time, to be compared with stamps. It is `date`, unless `run_ahead_until` was called.
+    /// The present time, to be compared with stamps. It is `shown`, except after a step of the date in a cluster of one
+    /// datacenter (`SiteTime`).
     pub fn wall(&self) -> Timestamp {
+        self.shared.wall_at(self.date())
+    }
+
+    /// The time to be compared with the clocks of other nodes. It is `date`, unless `run_ahead_until` was called.
+    pub fn shown(&self) -> Timestamp {
         self.shared.ahead().time_at(self.date())
     }
 
@@ -339,7 +353,8 @@ impl Shared {
         // Read the wall clock and the monotonic clock under the lock, so that the guard gets the readings in order.
         let date = self.clock.wall();
         self.check_wall(state, date)?;
-        let wall = self.ahead().time_at(date);
+        self.follow(state.guard.last());
+        let wall = self.wall_at(date);
         let stamp = state.guard.next(wall).map_err(|error| match error {
             ClockError::WaitForBound { .. } | ClockError::RestartWait { .. } => {
                 self.stamped_ahead(state, date).unwrap_or(error)
@@ -361,7 +376,7 @@ impl Shared {
 
     fn stamped_ahead(&self, state: &State, date: Timestamp) -> Option<ClockError> {
         let until = state.guard.last();
-        let wait_ms = until.ms_since(self.ahead().time_at(date));
+        let wait_ms = until.ms_since(self.wall_at(date));
         // Another node may have a slightly later stamp, and the value must do for all.
         let setting_s = RunAhead::passing(until.plus_ms(AHEAD_MS_MAX), date).until_unix_ms / 1000;
         (wait_ms > AHEAD_MS_MAX).then_some(ClockError::StampedAhead { until, wait_s: wait_ms / 1000, setting_s })
@@ -395,7 +410,7 @@ impl Shared {
                 self.wanted.notified().await;
                 continue;
             };
-            let written = file.write(bound);
+            let written = file.write(bound, self.of_site(|time, now| time.note(now)));
             let mut state = self.state.lock();
             state.wanted = None;
             match &written {

@@ -33,7 +33,7 @@ pub use disk_room::{BALLAST_BYTES, DiskRoom, Room};
 pub use executor::{Thread, block_in_place, spawn, spawn_blocking};
 pub use free_space::{free_bytes, says_no_space, size_bytes};
 pub use hybrid::HybridClock;
-pub use meridian_replicator::{ClockConfig, ClockError};
+pub use meridian_replicator::{ClockConfig, ClockError, DateDoubt};
 pub use random::Random;
 pub use simulation::local_disk;
 pub use stop_point::stop_point;

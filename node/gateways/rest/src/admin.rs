@@ -255,6 +255,9 @@ pub(crate) async fn authenticate(State(state): State<AdminState>, request: Reque
                         head: Arc::new(parts.clone()),
                     },
                 };
+                if !parts.method.is_safe() {
+                    state.objects.rows().vouch_for_date();
+                }
                 parts.extensions.insert(permit);
                 parts.extensions.insert(SignedWith(secret));
                 parts.extensions.insert(SignedBy { access_key: access_key.clone(), identity: session.clone() });

@@ -169,6 +169,7 @@ impl Iam {
             None => Some(SourceKey::new(claim.access_key(), &principal.secret_key)),
         };
         let objects = &self.objects.traced(&context.trace());
+        objects.rows().vouch_for_date();
         let (keys, outcome) = (request.context(), &context.outcome);
         let call = Call { objects, form, principal: &principal, source, caller, context: keys, outcome };
         Ok((action, dispatch(&call, action).await?))

@@ -25,13 +25,15 @@ const CHANGES_IN_ROW: usize = 2;
 pub(super) struct Protections {
     /// The time up to which all holds had arrived when the round began.
     at: Timestamp,
+    /// Windows are measured against this time, if it is earlier (`time-needs-a-witness`).
+    aged: Timestamp,
     /// Shared by the partitions, so that each bucket is read once in a round.
     known: tokio::sync::Mutex<BTreeMap<BucketId, Protection>>,
 }
 
 impl Protections {
     pub(super) fn new(reclaim: &Reclaim) -> Self {
-        Self { at: reclaim.stable.holds_arrived(), ..Self::default() }
+        Self { at: reclaim.stable.holds_arrived(), aged: reclaim.local.clock.windows_aged_through(), ..Self::default() }
     }
 
     /// The floor of a bucket without a window.
@@ -44,12 +46,25 @@ impl Protections {
         let mut known = self.known.lock().await;
         let missing: Vec<BucketId> = buckets.iter().copied().filter(|bucket| !known.contains_key(bucket)).collect();
         if !missing.is_empty() && self.at > Timestamp::ZERO {
-            let query = query::Protections { buckets: missing.clone(), at: self.at, grace_ms: reclaim.grace_ms() };
-            let found = reclaim.local.meta.query(PartitionId::CATALOG, query).await.map_err(in_words)?;
-            known.extend(missing.into_iter().zip(found.unwrap_or_default()));
+            let mut found = protections_at(reclaim, &missing, self.at).await?;
+            if self.aged < self.at {
+                let earlier = protections_at(reclaim, &missing, self.aged).await?;
+                let choose = |(present, earlier): (Protection, Protection)| match earlier.window_ms {
+                    0 => present,
+                    _ => earlier,
+                };
+                found = found.into_iter().zip(earlier).map(choose).collect();
+            }
+            known.extend(missing.into_iter().zip(found));
         }
         Ok(buckets.into_iter().filter_map(|bucket| Some((bucket, known.get(&bucket)?.clone()))).collect())
     }
+}
+
+/// Empty while the catalog is being copied.
+async fn protections_at(reclaim: &Reclaim, buckets: &[BucketId], at: Timestamp) -> Result<Vec<Protection>, String> {
+    let query = query::Protections { buckets: buckets.to_vec(), at, grace_ms: reclaim.grace_ms() };
+    Ok(reclaim.local.meta.query(PartitionId::CATALOG, query).await.map_err(in_words)?.unwrap_or_default())
 }
 
 impl Reclaim {

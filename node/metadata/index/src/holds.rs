@@ -105,6 +105,14 @@ impl BucketHolds {
         self.windows(at).map(|(row, ms)| before(ms).max(row.moment.time)).fold(before(grace_ms), Timestamp::min)
     }
 
+    /// The earliest time that can be read. The windows have aged up to `aged` at most, whatever the stamps say.
+    pub fn readable_floor(&self, aged: Timestamp, grace_ms: u64) -> Timestamp {
+        let aged = aged.min(self.closed);
+        let begin = |ms: u64| Timestamp::from_unix_ms(aged.unix_ms().saturating_sub(ms));
+        let floors = self.windows(aged).map(|(row, ms)| begin(ms).max(row.moment.time));
+        floors.fold(self.floor(self.closed, grace_ms), Timestamp::min)
+    }
+
     /// What reclaim must keep at the time `at` of `holds-arrive-first`.
     pub fn protection(&self, at: Timestamp, grace_ms: u64) -> Protection {
         // With one datacenter, `at` may lie ahead of the stamp of the next hold.

@@ -372,7 +372,11 @@ impl Proposer {
         seen: Timestamp,
         deadline: Instant,
     ) -> Result<Timestamp, MetaError> {
-        let stamp = self.stamp(partition, deadline).await?;
+        let mut stamp = self.stamp(partition, deadline).await?;
+        if stamp <= seen {
+            self.clock.vouch_with(seen);
+            stamp = self.stamp(partition, deadline).await?;
+        }
         if stamp > seen {
             return Ok(stamp);
         }

@@ -52,6 +52,7 @@ impl Blobs {
     async fn while_writable<T>(&self, change: impl Future<Output = Result<T, BlobError>>) -> Result<T, BlobError> {
         let check = || if Planted::LeavingChangesBlobs.is_enabled() { Ok(()) } else { self.rows.check_writable() };
         check()?;
+        self.rows.vouch_for_date();
         let outcome = change.await;
         check()?;
         outcome

@@ -86,7 +86,8 @@ impl ForkHolds {
             return self.cover(&row, fork, arrived, progress).await;
         }
         if fork.state != ForkState::Released {
-            if fork.needs_parent(changed, &protection) {
+            let may_be_longer = protection.window_ms > 0 && rows.windows_aged_through() < arrived;
+            if may_be_longer || fork.needs_parent(changed, &protection) {
                 return Ok(false);
             }
             if row.is_active() {

@@ -128,6 +128,16 @@ impl Rows {
         self.node.clock.confirmed().unix_ms()
     }
 
+    /// Call this before a change that an authorised client has asked for, so that its stamps have the date.
+    pub fn vouch_for_date(&self) {
+        self.node.clock.vouch();
+    }
+
+    /// See `HybridClock::windows_aged_bound`.
+    pub fn windows_aged_bound(&self) -> Timestamp {
+        self.node.clock.windows_aged_bound()
+    }
+
     pub fn skew_ms_max(&self) -> u64 {
         self.node.clock.skew_ms_max()
     }

@@ -90,6 +90,7 @@ impl SiblingVolumes {
         let reply = reply.map_err(|status| reason_of(&status))?;
         self.take_changes(&reply)?;
         self.sibling.responded(self.local.monotonic_ms(), Timestamp::from_raw(reply.wall));
+        crate::peers::hear_site_time(&self.local.clock, reply.wall, reply.site_time);
         self.take_lags(&reply.lags);
         Ok(Previous { version: reply.version, relays })
     }

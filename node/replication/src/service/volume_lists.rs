@@ -171,7 +171,8 @@ impl VolumeLists {
             listed.files.retain(|volume, _| [0, volume.get()].contains(&fence.volume));
             reply.volumes = listed.files.iter().map(|(volume, file)| file_message(*volume, 0, file)).collect();
         }
-        Ok(NodeVolumesReply { wall: self.local.clock.wall().raw(), ..reply })
+        let site_time = crate::peers::site_time_message(&self.local.clock);
+        Ok(NodeVolumesReply { wall: self.local.clock.shown().raw(), site_time, ..reply })
     }
 
     /// The changes of this node, and those of its siblings if they are requested.

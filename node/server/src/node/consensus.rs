@@ -314,7 +314,7 @@ async fn start_gossip(
         )
     };
     let clock = Arc::clone(clock);
-    let membership = ChitchatMembership::start(gossip, Arc::new(move || clock.wall()), workers).await;
+    let membership = ChitchatMembership::start(gossip, Arc::new(move || clock.shown()), workers).await;
     let membership = membership.map_err(|error| match error {
         GossipError::Bind { address, source } => unbindable("gossip", address, &source).into(),
         other => anyhow::Error::from(other),

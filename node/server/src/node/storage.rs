@@ -10,6 +10,7 @@ use meridian_store::Store;
 use meridian_volume::{DISK_RESERVE_BYTES, DiskSetup, VolumeOptions, VolumeSet};
 use rustix::process::{Resource, getrlimit};
 
+use crate::cluster_map::ClusterMap;
 use crate::config::{DeclaredDisk, NodeConfig};
 use crate::identity::METADATA;
 use crate::node::{ProcessMemory, damaged_store};
@@ -49,6 +50,7 @@ impl Storage {
         });
         let (store, repair_failure) = store.await??;
         feature_level::check(&store, config.feature_level)?;
+        clock.set_alone(ClusterMap::load(config, &store).is_ok_and(|map| map.datacenters().len() == 1));
         let volumes = open_volumes(config, Arc::clone(&clock)).await?;
         Ok(Self { clock, store, volumes, room, repair_failure })
     }
@@ -78,6 +80,7 @@ fn open_clock(config: &NodeConfig) -> Result<Arc<HybridClock>> {
     let guard = ClockConfig { skew_ms_max: config.timing.clock_skew_ms_max };
     let clock = HybridClock::open(&config.data.join("clock.bound"), wall, guard)?;
     clock.require_witness(config.timing.unconfirmed_days_max);
+    clock.doubt_dates_for(config.timing.date_probation_ms_max);
     clock.run_ahead_until(config.timing.clock_ahead_until_s * 1000);
     // The first check is the reference for later steps. It must precede the comparison with the clocks of peers.
     let _ = clock.refusal();

@@ -58,6 +58,9 @@ pub(super) async fn in_session<F: Future<Output = Result<Response, ObjectError>>
         Ok(turn) => turn,
         Err(error) => return refuse_object(uri, &error),
     };
+    if !method.is_safe() {
+        objects.rows().vouch_for_date();
+    }
     let trace = RequestTrace::new(turn.ack());
     let access_key = Claim::parse(parts).map(|claim| claim.access_key().to_owned()).unwrap_or_default();
     trace.note_sender(Arc::new(Administrator { keys: Arc::clone(&state.keys), access_key }));

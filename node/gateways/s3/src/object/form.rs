@@ -121,6 +121,7 @@ impl Forms {
         let policy_request =
             PolicyRequest::new(Operation::PostObject, &parts.uri, &headers, context, objects.now_unix_ms());
         guard.check(policy_request, Some((bucket, Some(&key))), context).await?;
+        objects.rows().vouch_for_date();
         let mut extensions = Extensions::new();
         extensions.insert(Arc::clone(context));
         let encryption = gateway.sse.over(context.secure).requested_encryption(&headers)?;

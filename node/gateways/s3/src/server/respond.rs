@@ -381,6 +381,9 @@ impl Responder {
         {
             return Err(invalid_value("versionId", &text, "Invalid version id specified"));
         }
+        if let Some(objects) = self.objects().filter(|_| !parts.method.is_safe()) {
+            objects.rows().vouch_for_date();
+        }
         match (authorized.operation(), &self.store) {
             (Operation::GetObject, Some(store)) => {
                 if let Some(outcome) = store.gateway.for_request(context).get_plain(authorized, &parts, context).await {

@@ -188,6 +188,7 @@ impl Blobs {
         }
         let code = code.unwrap_or(self.control.default_code());
         self.check_code(code)?;
+        self.rows.vouch_for_date();
         let volume = match ttl_ms {
             Some(ttl_ms) if ttl_ms > TTL_MS_MAX => {
                 let reason = "it is longer than 50 years; leave it out for blobs that do not expire".to_owned();

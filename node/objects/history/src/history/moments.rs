@@ -209,7 +209,7 @@ impl History {
         let is_older =
             |at: Timestamp| holds.windows(holds.closed).any(|(row, _)| at.ms_since(row.moment.time) > self.grace_ms());
         let filled = imported.filter(|at| !is_older(at.timestamp)).unwrap_or(bucket.created);
-        holds.floor(holds.closed, self.grace_ms()).max(filled.timestamp)
+        holds.readable_floor(self.rows().windows_aged_bound(), self.grace_ms()).max(filled.timestamp)
     }
 
     /// The state that a hold keeps.
@@ -231,7 +231,10 @@ impl History {
         let holds = self.holds_of(bucket).await?;
         let is_kept = match past.hold {
             Some(id) => holds.live(id).is_some(),
-            None => holds.protects(&past.moment, holds.closed, self.grace_ms()),
+            None => {
+                past.moment.earliest() >= holds.readable_floor(self.rows().windows_aged_bound(), self.grace_ms())
+                    || holds.protects(&past.moment, holds.closed, self.grace_ms())
+            }
         };
         if is_kept { Ok(()) } else { Err(no_longer_kept()) }
     }

@@ -75,14 +75,20 @@ impl History {
             let is_deleted = queries::is_deleted(&view, bucket).map_err(index_error)?;
             (queries::stable(&view).map_err(index_error)?.settled, is_deleted, row)
         };
-        if holds.rows.iter().any(|row| !row.counts(at.min(holds.closed), grace_ms) && row.updated.timestamp <= settled)
+        // A window that has ended, as with its bucket, still keeps the past for its length.
+        let has_window = holds.rows.iter().any(|row| row.window_ms().is_some());
+        let aged = if has_window { at.min(self.rows().windows_aged_through()) } else { at };
+        if holds
+            .rows
+            .iter()
+            .any(|row| !row.counts(aged.min(holds.closed), grace_ms) && row.updated.timestamp <= settled)
         {
-            let purge = Operation::Hold(Box::new(HoldOperation::Purge { bucket, grace_ms, at }));
+            let purge = Operation::Hold(Box::new(HoldOperation::Purge { bucket, grace_ms, at: aged }));
             self.rows().propose(PartitionId::CATALOG, purge, Timestamp::ZERO).await.outcome?;
         }
         for setting in holds.rows.iter().filter(|row| row.is_live() && !row.kind.has_moment()) {
             let is_over = match setting.kind {
-                HoldKind::Settings(_) => !super::held_space::keeps_history(&holds),
+                HoldKind::Settings(_) => !(super::held_space::keeps_history(&holds) || (has_window && aged < at)),
                 _ => is_deleted,
             };
             if is_over {

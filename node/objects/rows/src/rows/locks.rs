@@ -9,9 +9,9 @@ use crate::error::ObjectError;
 const UNCONFIRMED_MS_MAX: u64 = 5_000;
 
 impl Rows {
-    /// Whether the wall clock is ahead of the time that another datacenter has confirmed (time-needs-a-witness).
+    /// Whether the date or the time of stamps is ahead of the confirmed time (time-needs-a-witness).
     pub(super) fn is_time_in_doubt(&self) -> bool {
-        self.now_unix_ms() > self.trusted_unix_ms() + UNCONFIRMED_MS_MAX
+        self.now_unix_ms().max(self.wall().unix_ms()) > self.trusted_unix_ms() + UNCONFIRMED_MS_MAX
     }
 
     /// Whether a lock forbids the operation at the confirmed time. The partition judges by the stamp of the

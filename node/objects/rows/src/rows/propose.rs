@@ -117,6 +117,7 @@ impl Rows {
         let request = entropy::request_id();
         let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
         let (mut certain, mut first_above) = (true, seen);
+        seen = seen.max(self.node.clock.vouched());
         if let Some(body) = body {
             match self.send_or_append(body, (partition, request), (&mut draft, &mut seen), deadline).await {
                 Break(proposed) => return proposed,
