@@ -9,7 +9,8 @@ mod in_memory;
 use std::path::Path;
 
 use bytes::Bytes;
-use meridian_env::FileSystem;
+use meridian_env::simulation::is_simulated;
+use meridian_env::{FileSystem, local_disk};
 use rocksdb::{ColumnFamily, DB, DBRawIterator, ErrorKind, ReadOptions, ReadTier, WriteOptions};
 
 use crate::database::in_memory::{InMemory, MapCursor, Maps, Write};
@@ -48,7 +49,20 @@ impl WriteBatch {
     }
 }
 
+/// Whether the directory `path` has a store.
+pub fn store_exists(path: &Path) -> bool {
+    local_disk().open(&path.join(if is_simulated() { in_memory::LOG_NAME } else { "CURRENT" })).is_ok()
+}
+
 impl Database {
+    /// Opens or creates the kind of database that the machine has.
+    pub(crate) fn open(path: &Path, memory: &SharedMemory, is_damaged: bool) -> Result<Self, StoreError> {
+        match is_simulated() {
+            true => Self::open_in_memory(&*local_disk(), path),
+            false => Self::open_rocks(path, memory, is_damaged),
+        }
+    }
+
     pub(crate) fn open_rocks(path: &Path, memory: &SharedMemory, is_damaged: bool) -> Result<Self, StoreError> {
         wal::check_and_cut(path)?;
         let rocks = DB::open_cf_descriptors(&options::database(memory), path, families(memory, is_damaged))
@@ -87,6 +101,22 @@ impl Database {
         match self.rocks(family) {
             Some((_, handle)) => batch.rocks.delete_range_cf(handle, start, end),
             None => batch.in_memory.push(Write::Delete(family as usize, start.to_vec().into(), end.to_vec().into())),
+        }
+    }
+
+    /// The bytes of a batch, for a copy of the store. All stores number their column families alike.
+    pub(crate) fn encode(&self, batch: &WriteBatch) -> Bytes {
+        match self {
+            Self::Rocks(..) => Bytes::copy_from_slice(batch.rocks.data()),
+            Self::InMemory(_) => in_memory::encode_writes(&batch.in_memory),
+        }
+    }
+
+    /// Reverses `encode`.
+    pub(crate) fn decode(&self, bytes: &[u8]) -> WriteBatch {
+        match self {
+            Self::Rocks(..) => WriteBatch { rocks: rocksdb::WriteBatch::from_data(bytes), in_memory: Vec::new() },
+            Self::InMemory(_) => WriteBatch { in_memory: in_memory::decode_writes(bytes), ..WriteBatch::default() },
         }
     }
 

@@ -10,6 +10,7 @@
 //! (failed-sync-is-final).
 
 pub(crate) mod batch;
+pub(crate) mod copies;
 pub(crate) mod damage;
 mod failure;
 
@@ -25,6 +26,7 @@ use crate::StoreError;
 use crate::database::{Database, Family, Seek};
 use crate::empty_ranges::Known;
 use crate::engine::batch::{Column, Writes};
+use crate::engine::copies::Copies;
 use crate::engine::damage::Damage;
 use crate::engine::failure::Failure;
 use crate::group::{GroupId, SLOT_BIT};
@@ -92,6 +94,7 @@ const SLOT_ROW_VERSION: u8 = 1;
 
 pub(crate) struct Engine {
     pub(crate) database: Database,
+    pub(crate) copies: Copies,
     slots: RwLock<HashMap<GroupId, Slot>>,
     pub(crate) empty: Known,
     failure: Failure,
@@ -106,11 +109,12 @@ pub(crate) struct Engine {
 impl Engine {
     pub(crate) fn new(
         database: Database,
+        copies: Copies,
         damage: Damage,
         (hook, room): (Option<SyncHook>, Option<Arc<DiskRoom>>),
     ) -> Result<Self, StoreError> {
         let (slots, empty, failure, synced) = (RwLock::default(), Known::default(), Failure::default(), Mutex::new(0));
-        let engine = Self { database, slots, empty, failure, damage, synced, hook, room };
+        let engine = Self { database, copies, slots, empty, failure, damage, synced, hook, room };
         engine.load_slots()?;
         engine.drop_unfinished_installs()?;
         Ok(engine)
@@ -157,7 +161,7 @@ impl Engine {
         self.check()?;
         let Writes { batch, changes } = writes;
         let _writing = self.empty.writing(&changes);
-        self.database.write(batch).inspect_err(|error| drop(self.fail_with(error)))?;
+        self.copies.write(&self.database, batch).inspect_err(|error| drop(self.fail_with(error)))?;
         self.empty.written(&changes);
         Ok(())
     }
@@ -168,6 +172,7 @@ impl Engine {
         if let Some(room) = &self.room {
             room.wait_for_log().map_err(|reason| self.fail(reason))?;
         }
+        let of_copies = self.copies.begin_sync();
         let through = self.database.mark_synced(*self.synced.lock()).map_err(|error| self.fail_with(&error))?;
         if let Some(hook) = &self.hook {
             hook().map_err(|reason| self.fail(format!("sync the write-ahead log: {reason}")))?;
@@ -176,7 +181,7 @@ impl Engine {
         // bytes.
         self.database.sync().map_err(|error| self.fail_with(&error))?;
         *self.synced.lock() = through;
-        Ok(())
+        self.copies.end_sync(of_copies).map_err(|error| self.fail_with(&error))
     }
 
     /// Fails the store after an error of a write or a sync, and records the error if it reports damage.

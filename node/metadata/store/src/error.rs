@@ -25,6 +25,8 @@ pub enum StoreError {
     /// (failed-sync-is-final).
     #[error("store has failed and takes no more writes: {reason}")]
     Failed { reason: String },
+    #[error("this copy of the store is older than another one")]
+    BehindCopy,
     #[error("store is closed")]
     Closed,
     #[error("store has format {found:?}, but this program supports {known:?}")]

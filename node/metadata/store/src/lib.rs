@@ -19,9 +19,11 @@ mod store;
 mod view;
 mod wal;
 
+pub use database::store_exists;
 pub use engine::SyncHook;
 pub use engine::batch::{Batch, Column};
-pub use engine::damage::{DamagedRow, is_marked_damaged};
+pub use engine::copies::{CopyPlace, Filling, StoreCopy};
+pub use engine::damage::{DamagedRow, has_damaged_table, is_marked_damaged};
 pub use error::StoreError;
 pub use group::GroupId;
 pub use memory::SharedMemory;

@@ -13,12 +13,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_env::simulation::is_simulated;
-use meridian_env::{DiskRoom, Room, local_disk};
+use meridian_env::{DiskRoom, Follower, Room};
 use meridian_index::kv::{Visit, WriteSet};
 use parking_lot::Mutex;
 
 use crate::database::{Database, Family, Reader, WriteBatch};
 use crate::engine::batch::{Batch, Column};
+use crate::engine::copies::{Copies, CopyPlace, Filling, StoreCopy};
 use crate::engine::damage::Damage;
 use crate::engine::{Engine, SyncHook};
 use crate::flusher::Flusher;
@@ -87,12 +88,18 @@ impl Store {
         Self::open_with(path, memory, None)
     }
 
-    /// Like `open`, but each sync waits while the disk has no room for it.
+    /// Like `open`, but each sync waits while the disk has no room for it. `copies` have followed the store until
+    /// it was closed, and go on doing so. Those that can't are given up.
     ///
     /// # Errors
-    /// As `open`.
-    pub fn open_in(path: &Path, memory: &SharedMemory, room: Arc<DiskRoom>) -> Result<Self, StoreError> {
-        Self::open_guarded(path, memory, (None, Some(room)))
+    /// As `open`; `StoreError::BehindCopy`.
+    pub fn open_in(
+        path: &Path,
+        memory: &SharedMemory,
+        room: Arc<DiskRoom>,
+        copies: &[CopyPlace],
+    ) -> Result<Self, StoreError> {
+        Self::open_guarded(path, memory, copies, (None, Some(room)))
     }
 
     /// Like `open`, but calls `hook` before each sync.
@@ -100,32 +107,70 @@ impl Store {
     /// # Errors
     /// As `open`.
     pub fn open_with(path: &Path, memory: &SharedMemory, hook: Option<SyncHook>) -> Result<Self, StoreError> {
-        Self::open_guarded(path, memory, (hook, None))
+        Self::open_guarded(path, memory, &[], (hook, None))
     }
 
     fn open_guarded(
         path: &Path,
         memory: &SharedMemory,
+        places: &[CopyPlace],
         before_sync: (Option<SyncHook>, Option<Arc<DiskRoom>>),
     ) -> Result<Self, StoreError> {
-        std::fs::create_dir_all(path).map_err(StoreError::file("create", path))?;
+        // The copies come first: if the store itself can't be opened, the caller then knows which of them can.
+        let mut copies = Vec::new();
+        for place in places {
+            match Database::open(&place.path, memory, false) {
+                Ok(database) => copies.push(StoreCopy::new(database, Arc::clone(&place.follower))),
+                Err(error) => place.follower.give_up(error.to_string()).map_err(StoreError::disk)?,
+            }
+        }
+        // Only the data directory of a simulated node exists as a real one too.
+        if !is_simulated() || path.parent().is_some_and(Path::is_dir) {
+            std::fs::create_dir_all(path).map_err(StoreError::file("create", path))?;
+        }
         salvage::adopt(path)?;
-        let database = match is_simulated() {
-            true => Database::open_in_memory(&*local_disk(), path)?,
-            false => Database::open_rocks(path, memory, crate::is_marked_damaged(path))?,
-        };
-        Self::on(database, path, before_sync)
+        Self::on(Database::open(path, memory, crate::is_marked_damaged(path))?, copies, path, before_sync)
     }
 
     fn on(
         database: Database,
+        copies: Vec<Arc<StoreCopy>>,
         path: &Path,
         before_sync: (Option<SyncHook>, Option<Arc<DiskRoom>>),
     ) -> Result<Self, StoreError> {
         check_format(&database)?;
-        let engine = Arc::new(Engine::new(database, Damage::new(path), before_sync)?);
+        let copies = Copies::resume(&database, copies)?;
+        let engine = Arc::new(Engine::new(database, copies, Damage::new(path), before_sync)?);
         let flusher = Flusher::start(engine.clone()).map_err(StoreError::file("start the sync thread of", path))?;
         Ok(Self { inner: Arc::new(Inner { flusher, engine, installing: Arc::default() }) })
+    }
+
+    /// Begins a copy in an empty directory. From now on, a sync also waits for it. Blocks on its disk.
+    ///
+    /// # Errors
+    /// Its database can't be created.
+    pub fn add_copy(&self, place: &CopyPlace, memory: &SharedMemory) -> Result<Filling, StoreError> {
+        let database = Database::open(&place.path, memory, false)?;
+        Ok(self.inner.engine.copies.add(StoreCopy::new(database, Arc::clone(&place.follower))))
+    }
+
+    /// Gives a new copy its next rows, while the store is in use. Returns true once the copy has all rows durably,
+    /// unless its follower has failed. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// The rows can't be read.
+    pub fn fill_copy(&self, filling: &mut Filling) -> Result<bool, StoreError> {
+        self.inner.engine.fill_copy(filling)
+    }
+
+    /// Stops writing to a copy, which must have been given up.
+    pub fn remove_copy(&self, follower: &Arc<Follower>) -> Option<Arc<StoreCopy>> {
+        self.inner.engine.copies.remove(follower)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn engine(&self) -> &Engine {
+        &self.inner.engine
     }
 
     /// An empty batch for `write`.

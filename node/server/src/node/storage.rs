@@ -46,7 +46,7 @@ impl Storage {
             if let Some(reason) = &failure {
                 tracing::error!(reason, "the damaged metadata store could not be repaired");
             }
-            Store::open_in(&metadata, &memory.store, in_room).map(|store| (store, failure.map(Arc::from)))
+            Store::open_in(&metadata, &memory.store, in_room, &[]).map(|store| (store, failure.map(Arc::from)))
         });
         let (store, repair_failure) = store.await??;
         feature_level::check(&store, config.feature_level)?;

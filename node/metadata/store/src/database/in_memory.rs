@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::Seek;
 use crate::wal::crc32c;
 
-const LOG_NAME: &str = "batches.log";
+pub(super) const LOG_NAME: &str = "batches.log";
 
 type Map = RedBlackTreeMapSync<Bytes, Bytes>;
 /// The map of each `Family`.
@@ -134,4 +134,13 @@ impl<'m> MapCursor<'m> {
     pub(super) fn item(&self) -> Option<(&[u8], &[u8])> {
         self.row
     }
+}
+
+/// The bytes of a batch, for a copy of the store.
+pub(super) fn encode_writes(writes: &[Write]) -> Bytes {
+    postcard::to_stdvec(writes).expect("bytes can be encoded").into()
+}
+
+pub(super) fn decode_writes(bytes: &[u8]) -> Vec<Write> {
+    postcard::from_bytes(bytes).expect("a simulated log has checksums")
 }

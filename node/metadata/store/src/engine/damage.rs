@@ -12,6 +12,7 @@ use std::sync::OnceLock;
 
 use rocksdb::{ErrorKind, ReadOptions};
 
+use crate::database::Database;
 use crate::engine::Engine;
 use crate::engine::batch::Column;
 use crate::{GroupId, StoreError};
@@ -21,6 +22,11 @@ pub(crate) const MARK_NAME: &str = "damaged";
 /// Whether a damaged table has been found in the store in the directory `path`, now or before the last stop.
 pub fn is_marked_damaged(path: &Path) -> bool {
     path.join(MARK_NAME).exists()
+}
+
+/// Like `is_marked_damaged`, but not for a row that fails its own checksum, which a copy of the store would have too.
+pub fn has_damaged_table(path: &Path) -> bool {
+    path.join(MARK_NAME).metadata().is_ok_and(|mark| mark.len() == 0)
 }
 
 /// A row that a state machine needs, and that fails its own checksum.
@@ -91,20 +97,33 @@ impl Damage {
 impl Engine {
     /// See `Store::verify`.
     pub(crate) fn verify(&self, column: Column, from: &[u8], bytes_max: usize) -> Result<Option<Vec<u8>>, StoreError> {
-        let Some((rocks, family)) = self.database.rocks(column.into()) else { return Ok(None) };
-        let mut options = ReadOptions::default();
-        options.fill_cache(false);
-        let mut rows = rocks.raw_iterator_cf_opt(family, options);
-        rows.seek(from);
-        let mut bytes = 0;
-        while let Some((key, value)) = rows.item() {
-            if bytes >= bytes_max {
-                return Ok(Some(key.to_vec()));
+        for copy in self.copies.all().iter().filter(|copy| copy.follower.failure().is_none()) {
+            if let Err(error) = read_tables(&copy.database, column, from, bytes_max) {
+                copy.give_up(&StoreError::rocks("verify the tables")(error))?;
             }
-            bytes += key.len() + value.len();
-            rows.next();
         }
-        rows.status().map_err(self.failed("verify the tables"))?;
-        Ok(None)
+        read_tables(&self.database, column, from, bytes_max).map_err(self.failed("verify the tables"))
     }
+}
+
+fn read_tables(
+    database: &Database,
+    column: Column,
+    from: &[u8],
+    bytes_max: usize,
+) -> Result<Option<Vec<u8>>, rocksdb::Error> {
+    let Some((rocks, family)) = database.rocks(column.into()) else { return Ok(None) };
+    let mut options = ReadOptions::default();
+    options.fill_cache(false);
+    let mut rows = rocks.raw_iterator_cf_opt(family, options);
+    rows.seek(from);
+    let mut bytes = 0;
+    while let Some((key, value)) = rows.item() {
+        if bytes >= bytes_max {
+            return Ok(Some(key.to_vec()));
+        }
+        bytes += key.len() + value.len();
+        rows.next();
+    }
+    rows.status().map(|()| None)
 }

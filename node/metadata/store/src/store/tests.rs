@@ -23,7 +23,7 @@ fn open(path: &Path) -> Store {
 
 fn open_in_memory(disk: &SimulatedFileSystem) -> Store {
     let path = Path::new("meta");
-    Store::on(Database::open_in_memory(disk, path).unwrap(), path, (None, None)).unwrap()
+    Store::on(Database::open_in_memory(disk, path).unwrap(), Vec::new(), path, (None, None)).unwrap()
 }
 
 /// Runs `test` with RocksDB and with the database in memory. Each call of its argument opens the same store again.
