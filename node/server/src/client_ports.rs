@@ -12,6 +12,7 @@ use meridian_workers::Health;
 use metrics::Label;
 
 use crate::config::{AccessLogSection, ClientTlsSection, ConfigError, NodeConfig, field};
+use crate::lifetime::Lifetime;
 
 /// The shared state of the S3 and the REST port of a node.
 #[derive(Debug, Clone)]
@@ -88,6 +89,18 @@ impl ClientPorts {
         tokio::join!(tls, access);
     }
 
+    /// The lifetime of each certificate that clients get, also of those in the chains, with a name for it.
+    pub fn lifetimes(&self) -> Vec<(String, Lifetime)> {
+        let mut lifetimes = Vec::new();
+        for (file, chain) in self.tls.iter().flat_map(|tls| tls.chains()) {
+            for (certificate, number) in chain.iter().zip(1..) {
+                let name = format!("certificate {number} in {}", file.display());
+                lifetimes.extend(Lifetime::of(certificate).map(|lifetime| (name, lifetime)));
+            }
+        }
+        lifetimes
+    }
+
     /// Copies the counters of both ports to the metrics that `/metrics` serves.
     pub fn show(&self, metrics: &NodeMetrics) {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
@@ -120,6 +133,9 @@ impl ClientPorts {
                 let labels = vec![Label::new("outcome", outcome)];
                 metrics.counter("meridian_access_log_lines_total", labels).absolute(count(counter));
             }
+        }
+        if let Some(ends_unix_ms) = self.lifetimes().iter().map(|(_, lifetime)| lifetime.ends_unix_ms).min() {
+            metrics.gauge("meridian_client_certificate_expiry_seconds", Vec::new()).set((ends_unix_ms / 1000) as f64);
         }
         if let Some(tls) = &self.tls {
             for (outcome, counter) in [("ok", &tls.counts.reloaded), ("failed", &tls.counts.reload_failed)] {

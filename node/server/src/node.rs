@@ -9,6 +9,7 @@ mod boot;
 mod clients;
 mod consensus;
 mod damaged_store;
+mod dependencies;
 mod findings;
 mod forwarding;
 mod group_plans;

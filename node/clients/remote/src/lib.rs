@@ -14,7 +14,7 @@ use object_store::ObjectStore;
 use object_store::list::PaginatedListStore;
 
 pub use self::error::{ErrorResponse, RemoteError};
-pub use self::probe::{PROBE_FOLDER, Quirks, learn, probe, refuses_checksums};
+pub use self::probe::{PROBE_FOLDER, Quirks, learn, probe, probe_reads, refuses_checksums};
 pub use self::settings::{Client, RemoteSettings};
 pub use self::transport::{SENDER_HEADER, Traffic};
 

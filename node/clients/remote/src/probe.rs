@@ -64,6 +64,20 @@ pub async fn probe(remote: &str, store: &dyn ObjectStore) -> Result<[Duration; 4
     reads.and_then(|(read, list)| Ok([write, read, list, delete?]))
 }
 
+/// Requests an object below `prefix` that does not exist. This changes nothing, and is the cheapest request that shows
+/// whether the store responds, accepts the key and has the bucket. The response to a HEAD would not show the last.
+///
+/// # Errors
+/// Objects can't be read.
+pub async fn probe_reads(remote: &str, store: &dyn ObjectStore, prefix: &str) -> Result<(), RemoteError> {
+    let Err(error) = store.get(&Path::from(format!("{prefix}/{PROBE_FOLDER}/missing"))).await else { return Ok(()) };
+    let has_bucket = !matches!(ErrorResponse::of(&error).code.as_deref(), Some("NoSuchBucket" | "ContainerNotFound"));
+    match error {
+        object_store::Error::NotFound { .. } if has_bucket => Ok(()),
+        _ => Err(RemoteError::new(remote, &error)),
+    }
+}
+
 /// Whether a store refuses a write or an upload in parts from `store`, which sends checksums.
 ///
 /// # Errors

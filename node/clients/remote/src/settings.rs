@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_authorities::{Authorities, client_config};
+use meridian_outside::Dependency;
 use meridian_s3_client::HttpClient;
 use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
@@ -116,7 +117,13 @@ impl RemoteSettings {
     ///
     /// # Errors
     /// The name of the bucket, the CA certificates or the secret key are malformed.
-    pub fn client(&self, bucket: Option<&str>, sender: &str, traffic: Arc<Traffic>) -> Result<Client, String> {
+    pub fn client(
+        &self,
+        bucket: Option<&str>,
+        sender: &str,
+        traffic: Arc<Traffic>,
+        dependency: Dependency,
+    ) -> Result<Client, String> {
         let (scheme, own, prefix) = self.parts()?;
         let (bucket, prefix) = bucket.map_or((own, prefix), |bucket| (bucket, Path::default()));
         if !is_word(bucket, b"-_.") {
@@ -125,8 +132,8 @@ impl RemoteSettings {
         let authorities = self.ca.as_deref().map_or(Authorities::System, Authorities::Pem);
         let roots = (!self.is_plain_http()).then(|| authorities.load()).transpose().map_err(|it| it.to_string())?;
         let sender = sender.parse().map_err(|_| "the id of the cluster is malformed")?;
-        let transport =
-            Transport { client: HttpClient::new(client_config(roots), Some(CONNECT_TIMEOUT)), traffic, sender };
+        let client = HttpClient::new(client_config(roots), Some(CONNECT_TIMEOUT));
+        let transport = Transport { client, traffic, dependency, sender };
         // The library's error may quote the secret.
         let Client { mut store, pages, .. } =
             self.build(scheme, bucket, transport).map_err(|_| "the secret key is malformed")?;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_outside::{Dependency, DependencyKind};
 use object_store::{GetOptions, GetResult};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -28,7 +29,8 @@ async fn get(head: &str, length: u64, body: &str) -> object_store::Result<GetRes
     let (url, access_key) = ("s3://bucket".to_owned(), Some("KEY".to_owned()));
     let settings = RemoteSettings { url, endpoint, access_key, ..RemoteSettings::default() };
     let options = GetOptions { range: Some((0..100).into()), ..GetOptions::default() };
-    settings.client(None, "c", Arc::default()).unwrap().store.get_opts(&"object".into(), options).await
+    let dependency = Dependency::new(DependencyKind::Remote, "the remote");
+    settings.client(None, "c", Arc::default(), dependency).unwrap().store.get_opts(&"object".into(), options).await
 }
 
 fn cause<T: std::fmt::Debug>(outcome: object_store::Result<T>) -> String {

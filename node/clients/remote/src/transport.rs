@@ -13,6 +13,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_RANGE};
 use http::{HeaderValue, Method, Response, StatusCode};
 use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
+use meridian_outside::Dependency;
 use meridian_s3_client::{HttpClient, SendError, whole_body};
 use object_store::ClientOptions;
 use object_store::client::{
@@ -75,6 +76,7 @@ impl Traffic {
 pub(crate) struct Transport {
     pub client: HttpClient,
     pub traffic: Arc<Traffic>,
+    pub dependency: Dependency,
     pub sender: HeaderValue,
 }
 
@@ -100,13 +102,14 @@ impl HttpService for Transport {
             || (kind == Kind::Write && request.method() == Method::POST && request.body().content_length() > 0);
         let idle_max = if is_completion { COMPLETION_MAX } else { IDLE_MAX };
         self.traffic.requests[kind as usize].fetch_add(1, Ordering::Relaxed);
-        let mut response = self.send(request, idle_max).await.map_err(|error| self.traffic.failed(error))?;
+        let sent = self.dependency.call(self.send(request, idle_max), fault).await;
+        let mut response = sent.map_err(|error| self.traffic.failed(error))?;
         // The library refuses an object with a header that is not ASCII. So encode it as in RFC 2047.
         for value in response.headers_mut().values_mut().filter(|value| !value.as_bytes().is_ascii()) {
             let bytes: Vec<String> = value.as_bytes().iter().map(|byte| format!("={byte:02X}")).collect();
             *value = format!("=?UTF-8?Q?{}?=", bytes.concat()).parse().expect("it is ASCII");
         }
-        if matches!(response.status().as_u16(), 401 | 403 | 429 | 500..) {
+        if is_failure(response.status()) {
             self.traffic.failures.fetch_add(1, Ordering::Relaxed);
         }
         let size_max = match (kind, response.status()) {
@@ -171,6 +174,17 @@ impl Transport {
             Ok(Some((frame, (body, left, traffic))))
         });
         HttpResponseBody::new(StreamBody::new(frames))
+    }
+}
+
+fn is_failure(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 401 | 403 | 429 | 500..)
+}
+
+fn fault(sent: &Result<Response<Incoming>, SendError>) -> Option<String> {
+    match sent {
+        Ok(response) => is_failure(response.status()).then(|| format!("it responded with {}", response.status())),
+        Err(error) => Some(format!("it is unavailable: {error}")),
     }
 }
 

@@ -25,6 +25,7 @@ const DESCRIPTIONS: &[(&str, &str)] = &[
     ("meridian_tls_handshakes_total", "TLS handshakes, by port and outcome."),
     ("meridian_tls_reloads_total", "Changed certificates that were loaded (ok) or were invalid (failed)."),
     ("meridian_certificate_expiry_seconds", "Unix time when this node's certificate for node-to-node TLS expires."),
+    ("meridian_client_certificate_expiry_seconds", "Unix time when the first of the certificates for clients expires."),
     ("meridian_requests_over_key_limit_total", "Requests refused by the concurrency limit of their access key."),
     ("meridian_unauthenticated_requests_evicted_total", "Unauthenticated requests ended to make room for newer ones."),
     ("meridian_access_log_lines_total", "Access log lines, by outcome (written or dropped)."),

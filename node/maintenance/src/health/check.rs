@@ -60,6 +60,9 @@ kinds! {
     KmsFails "kms-fails" Error "a-service-outside-fails",
     SignOnFails "sign-on-fails" Error "a-service-outside-fails",
     RemoteFails "remote-fails" Warning "a-service-outside-fails",
+    SourceFails "source-fails" Warning "a-service-outside-fails",
+    WebhookFails "webhook-fails" Warning "a-service-outside-fails",
+    AuditFails "audit-fails" Warning "a-service-outside-fails",
     EventsUndelivered "events-undelivered" Warning "events-do-not-arrive",
     BackupFails "backup-fails" Warning "a-service-outside-fails",
 }

@@ -20,7 +20,7 @@ pub struct SignOnConfig {
 /// The clients of the servers that vouch for users.
 pub(crate) struct Outside {
     pub oidc: Issuers,
-    pub ldap: Option<Directory>,
+    pub ldap: Option<Arc<Directory>>,
 }
 
 /// Cheap to clone; clones share the cache of identities.
@@ -36,8 +36,8 @@ pub struct Accounts {
 impl Accounts {
     /// `cluster_keys` seal secret keys and the tokens of sessions. `account` is the id of the administrator.
     pub fn new(rows: Rows, cluster_keys: ClusterKeys, account: String, sign_on: SignOnConfig) -> Self {
-        let outside =
-            Arc::new(Outside { oidc: Issuers::new(sign_on.oidc_roots), ldap: sign_on.ldap.map(Directory::new) });
+        let ldap = sign_on.ldap.map(Directory::new).map(Arc::new);
+        let outside = Arc::new(Outside { oidc: Issuers::new(sign_on.oidc_roots), ldap });
         let administrator = Arc::new(Identity::administrator(account));
         Self { rows, cluster_keys: Arc::new(cluster_keys), identities: Arc::default(), outside, administrator }
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use http::HeaderValue;
 use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchEntry, ldap_escape};
 use meridian_env::Cache;
+use meridian_outside::{Dependency, DependencyKind, Watched};
 use rustls::ClientConfig;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
@@ -72,13 +73,15 @@ type Known = tokio::sync::Mutex<Option<(Instant, Result<Option<Person>, String>)
 
 pub(crate) struct Directory {
     pub config: LdapConfig,
+    dependency: Dependency,
     logins: Semaphore,
     known: Cache<String, Arc<Known>, USERS_MAX>,
 }
 
 impl Directory {
     pub fn new(config: LdapConfig) -> Self {
-        Self { config, logins: Semaphore::new(LOGINS_MAX), known: Cache::default() }
+        let dependency = Dependency::new(DependencyKind::SignOn, "the LDAP directory");
+        Self { config, dependency, logins: Semaphore::new(LOGINS_MAX), known: Cache::default() }
     }
 
     pub async fn sign_in(&self, login: &str, password: &str) -> Result<Person, SignOnError> {
@@ -109,13 +112,26 @@ impl Directory {
         found
     }
 
-    /// Binds and searches as for a user, without the cache.
-    pub async fn probe(&self) -> Result<(), String> {
-        self.look_up(PROBED_LOGIN, None).await.map(drop)
+    /// The probe binds and searches as for a user, without the cache.
+    pub fn watched(self: &Arc<Self>) -> Watched {
+        let probe = |directory: Arc<Self>| async move { directory.call(PROBED_LOGIN, None).await.map(drop) };
+        self.dependency.probed_by(Arc::clone(self), probe)
+    }
+
+    /// The error is for clients, so it names no server.
+    async fn look_up(&self, login: &str, password: Option<&str>) -> Result<Option<Person>, String> {
+        let found = self.call(login, password).await;
+        found.map_err(|_| "the LDAP directory can't be used; the log of the node has the reason".to_owned())
+    }
+
+    /// A fault that only one user meets raises no check, because the next probe is a call that works.
+    async fn call(&self, login: &str, password: Option<&str>) -> Result<Option<Person>, String> {
+        self.dependency.call(self.ask_servers(login, password), |found| found.as_ref().err().cloned()).await
     }
 
     /// Tries the servers in order, until one responds.
-    async fn look_up(&self, login: &str, password: Option<&str>) -> Result<Option<Person>, String> {
+    async fn ask_servers(&self, login: &str, password: Option<&str>) -> Result<Option<Person>, String> {
+        let mut reasons = Vec::new();
         for url in &self.config.urls {
             let work = async {
                 let settings = LdapConnSettings::new().set_config(Arc::clone(&self.config.tls));
@@ -130,8 +146,9 @@ impl Directory {
                 Err(_) => format!("no response within {} s", DEADLINE.as_secs()),
             };
             tracing::warn!(url, reason, "the LDAP directory can't be used");
+            reasons.push(format!("{url}: {reason}"));
         }
-        Err("the LDAP directory can't be used; the log of the node has the reason".to_owned())
+        Err(reasons.join("; "))
     }
 
     async fn search(&self, mut ldap: Ldap, login: &str, password: Option<&str>) -> Result<Option<Person>, LdapError> {

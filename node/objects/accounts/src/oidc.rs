@@ -15,14 +15,15 @@ use aws_lc_rs::digest::{SHA256, SHA384, SHA512, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use http::Request;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::{Request, Response};
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{DecodingKey, Validation};
 use meridian_admin_api::ProviderSettings;
 use meridian_authorities::{Authorities, with_thumbprints};
 use meridian_env::Cache;
-use meridian_s3_client::HttpClient;
+use meridian_outside::{Dependency, DependencyKind, Watched};
+use meridian_s3_client::{HttpClient, SendError};
 use meridian_sigv4::percent_encoded;
 use parking_lot::Mutex;
 use rustls::RootCertStore;
@@ -134,6 +135,7 @@ struct Published {
 
 struct Issuer {
     client: HttpClient,
+    dependency: Dependency,
     published: Mutex<Option<Arc<Published>>>,
     /// Locked during a fetch. Has the end and the error of the last one.
     last_fetch: tokio::sync::Mutex<Option<(Instant, String)>>,
@@ -192,19 +194,22 @@ impl Issuers {
         endpoint(&published.discovery, name).map_err(|reason| unreachable(settings, &reason))
     }
 
-    /// Fetches the provider's documents. The cache would hide a failure for `KEYS_AGE_MAX`.
+    /// Probes the provider now.
     pub async fn probe(&self, settings: &ProviderSettings) -> Result<(), SignOnError> {
-        let fetched = self.issuer(settings).await.fetch(settings).await;
-        let published = fetched.map_err(|reason| unreachable(settings, &reason))?;
-        if published.keys.is_empty() {
-            return Err(unreachable(settings, "it has published no public key for signatures"));
-        }
-        let mapping = settings.mapping.clone().unwrap_or_default();
-        let of_console = mapping.console_client.iter().flat_map(|_| ["authorization_endpoint", "token_endpoint"]);
-        let mut needed = of_console.chain(mapping.userinfo.then_some("userinfo_endpoint"));
-        needed
-            .try_for_each(|name| endpoint(&published.discovery, name).map(drop))
-            .map_err(|it| unreachable(settings, &it))
+        self.issuer(settings).await.probe(settings).await.map_err(|reason| unreachable(settings, &reason))
+    }
+
+    /// Whether this node has had a reason to call the provider.
+    pub fn is_used(&self, settings: &ProviderSettings) -> bool {
+        self.known.get(&place(settings)).is_some()
+    }
+
+    pub async fn watched(&self, settings: ProviderSettings) -> Watched {
+        let issuer = self.issuer(&settings).await;
+        issuer.dependency.probed_by(Arc::clone(&issuer), move |issuer: Arc<Issuer>| {
+            let settings = settings.clone();
+            async move { issuer.probe(&settings).await }
+        })
     }
 
     async fn slot(&self, settings: &ProviderSettings) -> Result<SemaphorePermit<'_>, SignOnError> {
@@ -257,7 +262,7 @@ impl Issuers {
         let request = Request::get(self.endpoint(settings, "userinfo_endpoint").await?);
         let request = request.header(AUTHORIZATION, format!("Bearer {access_token}")).body(Bytes::new());
         let request = request.map_err(|_| invalid("its access token is not one line"))?;
-        let response = issuer.client.call(request, DEADLINE).await;
+        let response = issuer.call(request).await;
         let response = response.map_err(|error| unreachable(settings, &error.to_string()))?;
         if response.status().is_client_error() {
             return Err(invalid("the userinfo endpoint refuses it; send an access token as WebIdentityAccessToken"));
@@ -277,15 +282,39 @@ impl Issuers {
     async fn issuer(&self, settings: &ProviderSettings) -> Arc<Issuer> {
         let system = async || meridian_env::spawn_blocking(|| Authorities::System.load().ok()).await.ok().flatten();
         let roots = self.roots.get_or_init(async || system().await.unwrap_or_else(RootCertStore::empty)).await;
-        let place = std::iter::once(&settings.url).chain(&settings.thumbprints).cloned().collect();
-        self.known.get_or_make(&place, || {
+        self.known.get_or_make(&place(settings), || {
             let client = HttpClient::new(with_thumbprints(roots.clone(), &settings.thumbprints), None);
-            Arc::new(Issuer { client, published: Mutex::default(), last_fetch: Default::default() })
+            let dependency = Dependency::new(DependencyKind::SignOn, format!("the identity provider {}", settings.url));
+            Arc::new(Issuer { client, dependency, published: Mutex::default(), last_fetch: Default::default() })
         })
     }
 }
 
+fn place(settings: &ProviderSettings) -> Vec<String> {
+    std::iter::once(&settings.url).chain(&settings.thumbprints).cloned().collect()
+}
+
 impl Issuer {
+    /// Fetches the provider's documents. The cache would hide a failure for `KEYS_AGE_MAX`.
+    async fn probe(&self, settings: &ProviderSettings) -> Result<(), String> {
+        let published = self.fetch(settings).await?;
+        if published.keys.is_empty() {
+            return Err("it has published no public key for signatures".to_owned());
+        }
+        let mapping = settings.mapping.clone().unwrap_or_default();
+        let of_console = mapping.console_client.iter().flat_map(|_| ["authorization_endpoint", "token_endpoint"]);
+        let mut needed = of_console.chain(mapping.userinfo.then_some("userinfo_endpoint"));
+        needed.try_for_each(|name| endpoint(&published.discovery, name).map(drop))
+    }
+
+    async fn call(&self, request: Request<Bytes>) -> Result<Response<Bytes>, SendError> {
+        let fault = |sent: &Result<Response<Bytes>, SendError>| match sent {
+            Ok(reply) => reply.status().is_server_error().then(|| format!("it responded with {}", reply.status())),
+            Err(error) => Some(error.to_string()),
+        };
+        self.dependency.call(self.client.call(request, DEADLINE), fault).await
+    }
+
     /// Fetches the documents if they are older than `age_max`.
     async fn published(&self, settings: &ProviderSettings, age_max: Duration) -> Result<Arc<Published>, SignOnError> {
         let within = |age| self.published.lock().clone().filter(|it| it.fetched.elapsed() < age);
@@ -316,7 +345,7 @@ impl Issuer {
     }
 
     async fn json(&self, request: http::Result<Request<Bytes>>) -> Result<Value, String> {
-        let response = self.client.call(request.map_err(|error| error.to_string())?, DEADLINE).await;
+        let response = self.call(request.map_err(|error| error.to_string())?).await;
         let response = response.map_err(|error| error.to_string())?;
         serde_json::from_slice(response.body())
             .map_err(|_| format!("it has responded {} without JSON", response.status()))

@@ -12,12 +12,14 @@ use meridian_admin_api::{ClaimMapping, ProviderSettings};
 use meridian_boxed::boxed;
 use meridian_index::query::{self, Group};
 use meridian_index::{MemberKind, Profile, UserChange, UserRefusal};
+use meridian_outside::Watched;
 use meridian_rows::ObjectError;
 
 use crate::accounts::Accounts;
 use crate::client_secret;
 use crate::disabling::Standings;
 use crate::identity::{CONDITION_TAG, Identity, Members, SignOnError, documents_of, policy_arn};
+use crate::ldap::Directory;
 use crate::managed_policies::{MANAGED_ARN, managed_policy};
 use crate::member::NewMember;
 use crate::oidc::{self, AuthorizationCode, WebToken};
@@ -50,20 +52,21 @@ impl Accounts {
         Ok(self.provider_rows().await?.iter().filter_map(Provider::of).collect())
     }
 
-    /// Why users can't sign in at this node; `None` if they can. Only the directory and the providers with a mapping of
-    /// claims are asked: the administrator has set those up, and no other account may raise a health check.
+    /// The directory, and the providers that the administrator has set up: no other account may raise a health check.
+    /// A provider that is only trusted by roles counts once this node has used it.
+    ///
+    /// # Errors
+    /// `Unavailable`.
     #[boxed]
-    pub async fn sign_on_problem(&self) -> Option<String> {
-        let mut problems = Vec::new();
-        if let Some(directory) = &self.outside.ldap {
-            problems.extend(directory.probe().await.err());
-        }
-        for provider in self.providers().await.unwrap_or_default() {
-            if provider.settings.mapping.is_some() {
-                problems.extend(self.outside.oidc.probe(&provider.settings).await.err().map(|it| it.to_string()));
+    pub async fn watched_sign_on(&self) -> Result<Vec<Watched>, ObjectError> {
+        let mut watched = Vec::from_iter(self.outside.ldap.as_ref().map(Directory::watched));
+        for Provider { row, settings } in self.providers().await? {
+            let is_for_roles = row.account() == self.administrator().id && self.outside.oidc.is_used(&settings);
+            if settings.mapping.is_some() || is_for_roles {
+                watched.push(self.outside.oidc.watched(settings).await);
             }
         }
-        Some(problems.join("; ")).filter(|text| !text.is_empty())
+        Ok(watched)
     }
 
     /// Checks the settings, and fetches the provider's keys from this node.

@@ -19,6 +19,7 @@ mod listed_keys;
 mod restore;
 mod settings;
 mod transfer;
+mod watched;
 mod worker;
 
 pub use expiries::ExpiryCheck;
@@ -29,4 +30,5 @@ pub use settings::{
     Backup, BackupUses, Destination, acknowledge_misses, add_backup, allow_backup, allowed_destinations, backups,
     destination, remove_backup, set_backup_rules, verify_backups,
 };
+pub use watched::watched_remotes;
 pub use worker::{BackupJobs, start};

@@ -17,6 +17,7 @@ use std::time::Duration;
 use meridian_env::disk::{read_file, replace_file};
 use meridian_env::net::TcpStream;
 use meridian_env::{DiskError, FileSystem, local_disk, spawn_blocking};
+use meridian_outside::{Dependency, DependencyKind, Watched};
 use meridian_replicator::DeliveryEvent;
 use meridian_types::{Planted, RecordKind, decode_record, encode_record};
 use meridian_workers::{Health, Workers};
@@ -85,7 +86,7 @@ pub struct AuditRecord {
 pub enum AuditError {
     #[error("the audit trail can't be written, so the request is refused: {0}; see `meridian workers`")]
     Disk(String),
-    #[error("too many records of the audit trail are not delivered, so the request is refused; see `meridian workers`")]
+    #[error("too many records of the audit trail are not delivered, so the request is refused; see `meridian status`")]
     Full,
     #[error(transparent)]
     Webhook(#[from] WebhookError),
@@ -94,6 +95,8 @@ pub enum AuditError {
 /// The audit trail of one node.
 pub struct Audit {
     config: AuditConfig,
+    /// The target.
+    dependency: Dependency,
     webhook: Option<Webhook>,
     disk: Arc<dyn FileSystem>,
     queue: Mutex<Queue>,
@@ -141,6 +144,9 @@ impl Queue {
 enum Undelivered {
     /// It would refuse the same message again.
     Refused(String),
+    /// The target fails, which its `Dependency` reports.
+    TargetFails,
+    /// The queue can't be read or changed.
     Failed(String),
 }
 
@@ -186,18 +192,32 @@ impl Audit {
                 Err(_) => {}
             }
         }
+        let dependency = Dependency::new(DependencyKind::Audit, "the target of the audit trail");
         let webhook = match &config.target {
-            AuditTarget::Webhook(webhook) => Some(Webhook::new(WebhookConfig::clone(webhook))?),
+            AuditTarget::Webhook(webhook) => Some(Webhook::new(WebhookConfig::clone(webhook), dependency.clone())?),
             _ => None,
         };
         let next = ready.last().map_or(0, |last| last + 1);
         let queue = Mutex::new(Queue { next, ready: BTreeMap::from([(String::new(), ready)]) });
-        Ok(Arc::new(Self { config, webhook, disk, queue, ended: Notify::new() }))
+        Ok(Arc::new(Self { config, dependency, webhook, disk, queue, ended: Notify::new() }))
     }
 
     /// The number of records that the target has not accepted yet.
     pub fn waiting(&self) -> usize {
         self.queue.lock().waiting()
+    }
+
+    pub fn watched(self: &Arc<Self>) -> Watched {
+        self.dependency.probed_by(Arc::clone(self), Self::probe)
+    }
+
+    /// Sends no record.
+    async fn probe(self: Arc<Self>) -> Result<(), String> {
+        match (self.config.target.clone(), &self.webhook) {
+            (AuditTarget::File(path), _) => self.blocking(move |_| try_open(&path)).await,
+            (AuditTarget::Syslog(address), _) => self.to_syslog(&address, &[]).await,
+            (AuditTarget::Webhook(_), webhook) => webhook.as_ref().expect("it was made for the target").probe().await,
+        }
     }
 
     fn path(&self, number: u64) -> PathBuf {
@@ -263,6 +283,10 @@ impl Audit {
                     refused.extend(numbers);
                     (reason, REFUSAL_PAUSE)
                 }
+                Err(Undelivered::TargetFails) => {
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                    continue;
+                }
                 Err(Undelivered::Failed(reason)) => (reason, RETRY_PAUSE),
             };
             health.note(&Err::<(), String>(reason));
@@ -284,12 +308,8 @@ impl Audit {
         let records: Vec<Value> = records.await?;
         match (self.config.target.clone(), &self.webhook) {
             _ if records.is_empty() => {}
-            (AuditTarget::File(path), _) => self.blocking(move |_| append(&path, &records)).await?,
-            (AuditTarget::Syslog(address), _) => {
-                let sent = tokio::time::timeout(SYSLOG_TIMEOUT, self.to_syslog(&address, &records)).await;
-                sent.unwrap_or_else(|late| Err(late.into()))
-                    .map_err(|error| format!("syslog at {address}: {error}"))?;
-            }
+            (AuditTarget::File(path), _) => self.call(self.blocking(move |_| append(&path, &records))).await?,
+            (AuditTarget::Syslog(address), _) => self.call(self.to_syslog(&address, &records)).await?,
             (AuditTarget::Webhook(_), webhook) => {
                 let webhook = webhook.as_ref().expect("it was made for the target");
                 let mut sent = webhook.send(webhook.permit().await, records.clone()).await;
@@ -300,7 +320,7 @@ impl Audit {
                     sent = webhook.send(webhook.permit().await, vec![record]).await;
                 }
                 match sent {
-                    DeliveryEvent::Failed { reason } => return Err(Undelivered::Failed(reason)),
+                    DeliveryEvent::Failed { .. } => return Err(Undelivered::TargetFails),
                     DeliveryEvent::Refused { reason } => return Err(Undelivered::Refused(reason)),
                     _ => {}
                 }
@@ -316,6 +336,10 @@ impl Audit {
         Ok(self.blocking(remove).await?)
     }
 
+    async fn call(&self, send: impl Future<Output = Result<(), String>>) -> Result<(), Undelivered> {
+        self.dependency.call(send, |sent| sent.clone().err()).await.map_err(|_| Undelivered::TargetFails)
+    }
+
     /// A damaged record is replaced by one that says so. `None` if it was never written.
     fn read(&self, number: u64) -> Result<Option<Value>, DiskError> {
         let bytes = match read_file(&*self.disk, &self.path(number)) {
@@ -329,8 +353,13 @@ impl Audit {
         Ok(Some(record.unwrap_or_else(|reason| json!({ "datacenter": datacenter, "node": node, "damaged": reason }))))
     }
 
+    async fn to_syslog(&self, address: &str, records: &[Value]) -> Result<(), String> {
+        let sent = tokio::time::timeout(SYSLOG_TIMEOUT, self.write_to_syslog(address, records)).await;
+        sent.unwrap_or_else(|late| Err(late.into())).map_err(|error| format!("syslog at {address}: {error}"))
+    }
+
     /// Syslog has no acknowledgement. That the server closes the connection shows at least that it has read all.
-    async fn to_syslog(&self, address: &str, records: &[Value]) -> std::io::Result<()> {
+    async fn write_to_syslog(&self, address: &str, records: &[Value]) -> std::io::Result<()> {
         let mut stream = TcpStream::connect(address).await?;
         for record in records {
             let (time, node) = (record["time"].as_str().unwrap_or("-"), &self.config.node);
@@ -353,7 +382,19 @@ fn append(path: &Path, records: &[Value]) -> Result<(), DiskError> {
     let lines = records.iter().fold(start, |lines, record| lines + &record.to_string() + "\n");
     file.write_at(&[IoSlice::new(lines.as_bytes())], length)?;
     file.sync_data()?;
-    disk.sync_directory(path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new(".")))
+    disk.sync_directory(directory_of(path))
+}
+
+/// Checks that the file can be opened, or else that its directory exists. Only `append` creates it.
+fn try_open(path: &Path) -> Result<(), DiskError> {
+    match local_disk().open(path) {
+        Err(error) if error.is_not_found() => local_disk().list(directory_of(path)).map(drop),
+        opened => opened.map(drop),
+    }
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 impl AuditEntry {

@@ -55,7 +55,8 @@ impl Nats {
         }
     }
 
-    async fn connect(&self) -> Result<Client, String> {
+    /// Opens a further connection, and signs in.
+    pub async fn connect(&self) -> Result<Client, String> {
         let (url, credentials) = (&self.url, self.credentials.as_ref().and_then(|it| it.to_str().ok()));
         let options = match credentials.map(|text| text.split_once(':').ok_or(text)) {
             Some(Ok((user, password))) => ConnectOptions::with_user_and_password(user.into(), password.into()),

@@ -55,12 +55,6 @@ impl Figures {
         running.iter().filter(|((_, of), _)| of == target).find_map(|(_, running)| running.problem.clone())
     }
 
-    /// Why the last request of some delivery failed, with the name of its webhook.
-    pub fn any_problem(&self) -> Option<String> {
-        let running = self.running.lock();
-        running.values().find_map(|running| Some(format!("webhook {}: {}", running.webhook, running.problem.as_ref()?)))
-    }
-
     /// The metrics of each webhook, by name.
     pub fn of_webhooks(&self, now: Timestamp) -> BTreeMap<String, WebhookFigures> {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);

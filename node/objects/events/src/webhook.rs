@@ -15,10 +15,16 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, USER_AGENT};
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
 use meridian_authorities::{Authorities, AuthoritiesError, client_config};
+use meridian_env::net::TcpStream;
+use meridian_outside::{Dependency, Watched};
 use meridian_replicator::DeliveryEvent;
 use meridian_s3_client::{HttpClient, read_body, whole_body};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
+use tokio::io::AsyncWriteExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_rustls::TlsConnector;
 
 use crate::nats::Nats;
 
@@ -72,7 +78,7 @@ impl WebhookConfig {
 }
 
 enum Client {
-    Http(Box<HttpClient>),
+    Http { client: Box<HttpClient>, tls: Arc<ClientConfig> },
     Nats(Box<Nats>),
 }
 
@@ -87,6 +93,7 @@ pub enum WebhookError {
 pub(crate) struct Webhook {
     pub config: WebhookConfig,
     client: Client,
+    dependency: Dependency,
     permits: Arc<Semaphore>,
 }
 
@@ -94,17 +101,30 @@ pub(crate) struct Webhook {
 pub(crate) type Permit = OwnedSemaphorePermit;
 
 impl Webhook {
-    pub fn new(config: WebhookConfig) -> Result<Self, WebhookError> {
+    pub fn new(config: WebhookConfig, dependency: Dependency) -> Result<Self, WebhookError> {
         let authorities = config.ca.as_deref().map_or(Authorities::System, Authorities::File);
         let roots = matches!(config.url.scheme_str(), Some("https" | "tls")).then(|| authorities.load()).transpose();
         let roots = roots.map_err(|source| WebhookError::Authorities { webhook: config.name.clone(), source })?;
+        let tls = client_config(roots);
         let client = match config.is_nats() {
-            true => {
-                Client::Nats(Box::new(Nats::new(config.url.clone(), config.credentials.clone(), client_config(roots))))
-            }
-            false => Client::Http(Box::new(HttpClient::new(client_config(roots), None))),
+            true => Client::Nats(Box::new(Nats::new(config.url.clone(), config.credentials.clone(), tls))),
+            false => Client::Http { client: Box::new(HttpClient::new(tls.clone(), None)), tls: Arc::new(tls) },
         };
-        Ok(Self { config, client, permits: Arc::new(Semaphore::new(REQUESTS_MAX)) })
+        Ok(Self { config, client, dependency, permits: Arc::new(Semaphore::new(REQUESTS_MAX)) })
+    }
+
+    pub fn watched(self: &Arc<Self>) -> Watched {
+        self.dependency.probed_by(Arc::clone(self), |webhook: Arc<Self>| async move { webhook.probe().await })
+    }
+
+    /// Only connects, because a receiver might take any request for an event.
+    pub async fn probe(&self) -> Result<(), String> {
+        match &self.client {
+            Client::Http { tls, .. } => {
+                connect(&self.config.url, tls).await.map_err(|error| format!("it can't be reached: {error}"))
+            }
+            Client::Nats(nats) => nats.connect().await.map(drop),
+        }
     }
 
     /// Returns a permit without waiting; `None` if none is free.
@@ -119,8 +139,16 @@ impl Webhook {
 
     /// Sends the records and returns the outcome.
     pub async fn send(&self, _permit: Permit, records: Vec<Value>) -> DeliveryEvent {
+        let fault = |sent: &DeliveryEvent| match sent {
+            DeliveryEvent::Failed { reason } => Some(reason.clone()),
+            _ => None,
+        };
+        self.dependency.call(self.post(records), fault).await
+    }
+
+    async fn post(&self, records: Vec<Value>) -> DeliveryEvent {
         let client = match &self.client {
-            Client::Http(client) => client,
+            Client::Http { client, .. } => client,
             Client::Nats(nats) => return nats.publish(&records, REQUEST_TIMEOUT).await,
         };
         let body = json!({ "Records": records }).to_string().into_bytes();
@@ -148,6 +176,20 @@ impl Webhook {
         }
         request
     }
+}
+
+/// Opens a connection, with the handshake of TLS for `https`, and closes it.
+async fn connect(url: &Uri, tls: &Arc<ClientConfig>) -> std::io::Result<()> {
+    let has_tls = url.scheme_str() == Some("https");
+    let host = url.host().unwrap_or_default();
+    let port = url.port_u16().unwrap_or(if has_tls { 443 } else { 80 });
+    let stream = TcpStream::connect(&format!("{host}:{port}")).await?;
+    if has_tls {
+        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(std::io::Error::other)?;
+        let mut stream = TlsConnector::from(Arc::clone(tls)).connect(name, stream).await?;
+        let _ = stream.shutdown().await; // the receiver may have closed first
+    }
+    Ok(())
 }
 
 /// Classifies a response. Statuses such as 401, 403 and 404 suggest that the receiver is not set up yet, so they count

@@ -20,6 +20,7 @@ use meridian_admin_api::{EventRule, RuleReport};
 use meridian_boxed::boxed;
 use meridian_index::{BucketRow, DocumentKind, EventMove, EventTarget, Having, IndexError, queries, query};
 use meridian_object::{backlog_query, event_rules};
+use meridian_outside::{Dependency, DependencyKind, Watched};
 use meridian_partitions::{Meta, MetaError};
 use meridian_replicator::CursorVector;
 use meridian_types::{DatacenterId, PartitionId, Sequence, Timestamp};
@@ -108,7 +109,8 @@ impl Events {
     pub fn new(mut config: EventsConfig, meta: Meta) -> Result<Self, WebhookError> {
         let mut webhooks = BTreeMap::new();
         for webhook in std::mem::take(&mut config.webhooks) {
-            webhooks.insert(webhook.name.clone(), Arc::new(Webhook::new(webhook)?));
+            let dependency = Dependency::new(DependencyKind::Webhook, format!("the webhook {}", webhook.name));
+            webhooks.insert(webhook.name.clone(), Arc::new(Webhook::new(webhook, dependency)?));
         }
         let figures = Arc::new(Figures::new(webhooks.keys().cloned()));
         Ok(Self { inner: Arc::new(Inner { config, meta, webhooks, figures }) })
@@ -120,6 +122,11 @@ impl Events {
         let (inner, tasks) = (Arc::clone(&self.inner), workers.clone());
         let deliveries = Deliveries { inner, tasks, rules, catalog: None, rules_read: now, rules_due: now, led };
         workers.run("events", |health| deliveries.run(health));
+    }
+
+    /// The webhooks of this node.
+    pub fn watched_webhooks(&self) -> Vec<Watched> {
+        self.inner.webhooks.values().map(Webhook::watched).collect()
     }
 
     /// The metrics of each webhook, keyed by the webhook's name. They cover the partitions that this node leads.
@@ -249,8 +256,7 @@ struct Deliveries {
 impl Deliveries {
     async fn run(mut self, health: Health) {
         loop {
-            let round = self.round().await.map_err(|error| error.to_string());
-            health.note(&round.and_then(|()| self.inner.figures.any_problem().map_or(Ok(()), Err)));
+            health.note(&self.round().await);
             if self.led.values().all(|led| led.started.is_empty()) {
                 tokio::time::sleep(ROUND_INTERVAL).await;
                 continue;

@@ -12,11 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use meridian_boxed::boxed;
+use meridian_index::Having;
 use meridian_object::{
     BaseBytes, BucketRow, ByteStream, Checksum, ChecksumAlgorithm, DocumentKind, ListPage, ListRequest,
     ListVersionsRequest, ListedObject, ObjectError, ObjectInfo, Objects, PartSize, VersionId, VersionInfo, VersionName,
     Versioning, VersionsPage, imported_position,
 };
+use meridian_outside::Watched;
 use meridian_types::{BucketName, ObjectKey, Stamp};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -95,12 +98,21 @@ impl Imports {
         let link: ImportLink = serde_json::from_str(text)
             .map_err(|error| ObjectError::Storage(format!("the import of bucket {}: {error}", bucket.name)))?;
         let source = Arc::new(Source::new(&link, &secret).map_err(unavailable)?);
-        let unlimited = ImportLink { bytes_per_second: 0, ..link.clone() };
-        let unlimited = Arc::new(Source::new(&unlimited, &secret).map_err(unavailable)?);
+        let unlimited = Arc::new(source.unlimited(&link, &secret).map_err(unavailable)?);
         let (document, down_until) = (document.to_owned(), Mutex::new(None));
         let linked = Arc::new(Linked { document, link, source, unlimited, down_until });
         self.linked.lock().insert(bucket.name.clone(), Arc::clone(&linked));
         Ok(Some(linked))
+    }
+
+    /// The sources of all imports that have not ended. The worker reports a link that can't be read.
+    ///
+    /// # Errors
+    /// The catalog can't be read.
+    #[boxed]
+    pub async fn watched_sources(&self) -> Result<Vec<Watched>, ObjectError> {
+        let buckets = self.objects.buckets().buckets_with(&Having::IMPORTS).await?;
+        Ok(buckets.iter().filter_map(|bucket| Some(self.linked(bucket).ok()??.source.watched())).collect())
     }
 
     pub(crate) fn copier(&self, bucket: &BucketRow, linked: &Linked) -> Copier {

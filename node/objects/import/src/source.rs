@@ -22,6 +22,7 @@ use hyper::body::Incoming;
 use meridian_authorities::{Authorities, client_config};
 use meridian_env::SystemClock;
 use meridian_object::{ByteStream, StreamError};
+use meridian_outside::{Dependency, DependencyKind, Watched};
 use meridian_s3_client::xml::{Element, XmlError};
 use meridian_s3_client::{HttpClient, RequestBody, SendError, Signer, read_body, whole_body};
 use meridian_sigv4::{Credentials, PayloadClaim, PayloadHash, Scope, SecretKey};
@@ -34,6 +35,7 @@ use crate::link::ImportLink;
 use crate::object_head::{ObjectHead, unix_ms, unquoted};
 use crate::reconcile::SourceVersion;
 
+const PROBED_PREFIX: &str = ".meridian-probe";
 /// A listing fails after so many empty pages in a row.
 const EMPTY_PAGES_MAX: usize = 100_000;
 /// A listing with a larger object, in bytes, is damaged: no store allows a PiB.
@@ -143,6 +145,7 @@ pub struct Traits {
 /// A client for one bucket.
 pub struct Source {
     http: HttpClient,
+    dependency: Dependency,
     endpoint: String,
     /// Empty for requests about the whole store.
     bucket: String,
@@ -169,8 +172,10 @@ impl Source {
         let credentials = Credentials { access_key: link.access_key.clone(), secret_key: SecretKey::new(secret_key) };
         let place = format!("{}/", link.bucket.trim_end_matches('/'));
         let (bucket, folder) = place.split_once('/').unwrap_or_default();
+        let name = format!("the source {}/{}", link.endpoint.trim_end_matches('/'), link.bucket);
         Ok(Self {
             http: HttpClient::new(client_config(roots), None),
+            dependency: Dependency::new(DependencyKind::ImportSource, name),
             endpoint: link.endpoint.trim_end_matches('/').to_owned(),
             bucket: bucket.to_owned(),
             folder: folder.to_owned(),
@@ -179,6 +184,19 @@ impl Source {
             literal: Mutex::default(),
             bytes_per_second: link.bytes_per_second,
             pacer: Mutex::default(),
+        })
+    }
+
+    /// Another client for the same source, without the limit on the bandwidth.
+    pub(crate) fn unlimited(&self, link: &ImportLink, secret_key: &str) -> Result<Self, SourceError> {
+        Ok(Self { dependency: self.dependency.clone(), bytes_per_second: 0, ..Self::new(link, secret_key)? })
+    }
+
+    /// The probe lists a prefix without keys. That shows whether the source accepts the key, and has the bucket.
+    pub(crate) fn watched(self: &Arc<Self>) -> Watched {
+        self.dependency.probed_by(Arc::clone(self), |source: Arc<Self>| async move {
+            let query = format!("list-type=2&max-keys=1&prefix={}", source.sent_key(PROBED_PREFIX));
+            source.document(Address::BUCKET, &query).await.map(drop).map_err(|error| error.to_string())
         })
     }
 
@@ -213,7 +231,7 @@ impl Source {
         }
         let request = self.signer.sign(request, &claim, body);
         let request = request.map_err(|error| SourceError::Invalid(format!("{}: {error}", self.endpoint)))?;
-        let response = self.http.send(request, wait).await.map_err(|error| {
+        let response = self.dependency.call(self.http.send(request, wait), fault).await.map_err(|error| {
             SourceError::Unreachable(match error {
                 SendError::Timeout(_) => format!("{} did not respond within {} s", self.endpoint, wait.as_secs()),
                 SendError::Failed(reason) => reason,
@@ -579,6 +597,15 @@ impl Source {
     /// `SourceError`.
     pub async fn delete(&self, key: &str) -> Result<(), SourceError> {
         self.send(Method::DELETE, self.address(key, None).await?, "", &[]).await.map(drop)
+    }
+}
+
+/// An import expects refusals, and 501 for what a store does not offer. The probe finds a key that no longer works.
+fn fault(sent: &Result<Response<Incoming>, SendError>) -> Option<String> {
+    match sent.as_ref().map(Response::status) {
+        Ok(StatusCode::NOT_IMPLEMENTED) => None,
+        Ok(status) => status.is_server_error().then(|| format!("it responded with {status}")),
+        Err(error) => Some(format!("it can't be reached: {error}")),
     }
 }
 

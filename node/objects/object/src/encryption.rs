@@ -156,8 +156,8 @@ impl Sealer {
 }
 
 impl DataKeys {
-    pub(crate) async fn probe_kms(&self) -> Result<(), ObjectError> {
-        if let Some(transit) = &self.transit { transit.probe().await } else { Ok(()) }
+    pub(crate) fn watched_kms(&self) -> Option<meridian_outside::Watched> {
+        self.transit.as_ref().map(Transit::watched)
     }
 
     pub(crate) fn token_renewal(&self) -> Option<TokenRenewal> {

@@ -185,12 +185,9 @@ impl Objects {
         self.parts.kms.traced(self.rows.trace())
     }
 
-    /// Checks that the external KMS can be used, if there is one.
-    ///
-    /// # Errors
-    /// `Unavailable` says why not.
-    pub async fn probe_kms(&self) -> Result<(), ObjectError> {
-        self.parts.data_keys.probe_kms().await
+    /// The external KMS, if there is one.
+    pub fn watched_kms(&self) -> Option<meridian_outside::Watched> {
+        self.parts.data_keys.watched_kms()
     }
 
     pub fn quotas(&self) -> &Quotas {

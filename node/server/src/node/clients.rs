@@ -112,7 +112,7 @@ pub(super) async fn serve(
         stopping: AtomicBool::new(false),
     });
     serving.spawn(super::findings::Announcer::new(&view));
-    serving.spawn(super::findings::ServiceProbes::new(&view, &objects));
+    serving.spawn(super::dependencies::DependencyWatch::new(&view, &objects, &imports, &ports, serving));
     let (readiness, exposure) = (Arc::downgrade(&view), &view.config.exposure);
     let is_ready = Arc::new(move || readiness.upgrade().is_some_and(|view| view.readiness().ready));
     let s3 = S3Config { is_ready: Some(is_ready), ..s3 };

@@ -8,7 +8,6 @@ use std::time::Duration;
 use meridian_admin_api::{Check, Readiness};
 use meridian_gossip::{ChitchatMembership, Membership, VALUE_LENGTH_MAX};
 use meridian_maintenance::CheckKind;
-use meridian_object::Objects;
 use meridian_rest::NodeView;
 use meridian_types::{NodeId, short_bytes, short_duration};
 use meridian_workers::{Next, WorkError, Worker};
@@ -17,11 +16,11 @@ use tokio::time::Instant;
 use super::view::View;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// An announced text is cut to this many bytes, so that one of each kind fits into a gossip value.
-const TEXT_LENGTH_MAX: usize = 280;
+/// An announced text is cut to this many bytes, and further if the texts would not fit into a gossip value.
+const TEXT_LENGTH_MAX: usize = 360;
 /// The gossip keys. The values of the first two are JSON arrays of pairs: the id of a check, and its text.
 const OF_NODE: &str = "checks";
-const OF_SERVICES: &str = "service_checks";
+pub(super) const OF_SERVICES: &str = "service_checks";
 const VERSION: &str = "version";
 /// The metadata disk is nearly full below a fiftieth of its size, or below a tenth if that is less than this.
 const METADATA_FREE_BYTES_MIN: u64 = 10 << 30;
@@ -32,9 +31,6 @@ const TREND_MIN: Duration = Duration::from_secs(6 * 3600);
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
 /// A node that was ready is announced as not ready after this time, because the restart of another causes elections.
 const ELECTION_TIME: Duration = Duration::from_secs(5);
-const KMS_INTERVAL: Duration = Duration::from_secs(30);
-/// Requests to a remote cost money, so one that works is asked only in every so many rounds of the KMS.
-const REMOTE_ROUNDS: u64 = 10;
 
 type Findings = Vec<(CheckKind, String)>;
 
@@ -58,13 +54,17 @@ fn present(view: &View) -> Findings {
     found
 }
 
-fn announce(gossip: &ChitchatMembership, key: &str, found: &Findings) -> Result<(), WorkError> {
-    let mut pairs: Vec<_> =
-        found.iter().map(|(kind, text)| (kind.id(), &text[..text.floor_char_boundary(TEXT_LENGTH_MAX)])).collect();
-    while serde_json::to_string(&pairs)?.len() > VALUE_LENGTH_MAX {
-        pairs.pop();
+pub(super) fn announce(gossip: &ChitchatMembership, key: &str, found: &Findings) -> Result<(), WorkError> {
+    let mut length_max = TEXT_LENGTH_MAX;
+    loop {
+        let pairs: Vec<_> =
+            found.iter().map(|(kind, it)| (kind.id(), &it[..it.floor_char_boundary(length_max)])).collect();
+        let value = serde_json::to_string(&pairs)?;
+        if value.len() <= VALUE_LENGTH_MAX || length_max == 0 {
+            return Ok(gossip.set(key, &value)?);
+        }
+        length_max = length_max * 7 / 8;
     }
-    Ok(gossip.set(key, &serde_json::to_string(&pairs)?)?)
 }
 
 pub(super) fn version_of(gossip: &ChitchatMembership, node: NodeId) -> Option<String> {
@@ -76,24 +76,26 @@ pub(super) fn of_all_nodes(view: &View) -> Vec<Check> {
     let mut checks = Vec::new();
     for member in view.gossip.live().iter() {
         let pairs = |key| serde_json::from_str::<Vec<(String, String)>>(member.values.get(key)?).ok();
-        let announced = [OF_NODE, OF_SERVICES].into_iter().filter_map(pairs).flatten();
-        let mut found: Findings = announced.filter_map(|(id, text)| Some((CheckKind::with_id(&id)?, text))).collect();
+        // A node of a later release may announce ids that this one does not know.
+        let known = |(id, text): (String, String)| Some((CheckKind::with_id(&id)?, text));
+        let announced = |key| pairs(key).into_iter().flatten().filter_map(known);
+        let mut found: Findings = announced(OF_NODE).collect();
         if member.node == view.config.member.id {
             let is_announced = found.iter().any(|(kind, _)| *kind == CheckKind::NodeNotReady);
-            found.retain(|(kind, _)| {
-                matches!(
-                    kind,
-                    CheckKind::DiskFillsUp | CheckKind::KmsFails | CheckKind::SignOnFails | CheckKind::RemoteFails
-                )
-            });
+            found.retain(|(kind, _)| *kind == CheckKind::DiskFillsUp);
             found.extend(present(view).into_iter().filter(|it| is_announced || it.0 != CheckKind::NodeNotReady));
         }
-        for (kind, text) in found {
+        for (kind, text) in found.into_iter().chain(announced(OF_SERVICES)) {
             let step = match kind {
                 CheckKind::NodeNotReady => "see `meridian ready` at that node",
                 CheckKind::KmsFails => "check the KMS, and the token in the section [kms] of node.toml",
                 CheckKind::SignOnFails => "check that service, `meridian sso list`, and [ldap] in node.toml",
                 CheckKind::RemoteFails => "see `meridian remote check`",
+                CheckKind::SourceFails => "check that store, and see `meridian import status`",
+                CheckKind::WebhookFails => "check that receiver, and its [[webhook]] in node.toml",
+                CheckKind::AuditFails => "check that target, and [audit] in node.toml; the records wait on the node",
+                CheckKind::CertificateExpires => "put a new certificate into that file; no restart is needed",
+                CheckKind::ClockWrong => "check NTP on that machine",
                 CheckKind::MetadataDiskFull => "make room there, or move the data directory to a larger disk",
                 _ => "add a disk or a node, or delete objects",
             };
@@ -158,44 +160,6 @@ impl Worker for Announcer {
         announce(&view.gossip, OF_NODE, &found)?;
         // A node that starts is ready within moments, and must not be shown as unready for longer.
         Ok(Next::After(if found.iter().any(|it| it.0 == CheckKind::NodeNotReady) { INTERVAL / 5 } else { INTERVAL }))
-    }
-}
-
-/// The worker that probes the KMS and the identity providers, and on the leader of the control group the remotes.
-pub(super) struct ServiceProbes {
-    view: Arc<View>,
-    objects: Objects,
-    round: u64,
-    remote_problem: Option<String>,
-}
-
-impl ServiceProbes {
-    pub fn new(view: &Arc<View>, objects: &Objects) -> Self {
-        Self { view: Arc::clone(view), objects: objects.clone(), round: 0, remote_problem: None }
-    }
-}
-
-impl Worker for ServiceProbes {
-    fn name(&self) -> String {
-        "probe outside services".to_owned()
-    }
-
-    fn first_pause(&self) -> Option<Duration> {
-        Some(KMS_INTERVAL)
-    }
-
-    async fn step(&mut self) -> Result<Next, WorkError> {
-        self.round += 1;
-        if !self.view.maintenance.health.is_recorder() {
-            self.remote_problem = None;
-        } else if self.remote_problem.is_some() || self.round.is_multiple_of(REMOTE_ROUNDS) {
-            self.remote_problem = self.objects.buckets().remote_stores().failing_remotes().await;
-        }
-        let kms = self.objects.probe_kms().await.err().map(|error| (CheckKind::KmsFails, error.to_string()));
-        let remotes = self.remote_problem.clone().map(|problem| (CheckKind::RemoteFails, problem));
-        let sign_on = self.objects.accounts().sign_on_problem().await.map(|problem| (CheckKind::SignOnFails, problem));
-        announce(&self.view.gossip, OF_SERVICES, &kms.into_iter().chain(sign_on).chain(remotes).collect())?;
-        Ok(Next::After(KMS_INTERVAL))
     }
 }
 

@@ -20,8 +20,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use jiff::civil::DateTime;
-use jiff::tz::TimeZone;
 use meridian_gossip::{ChitchatMembership, Membership};
 use meridian_types::{NodeId, RecordError, RecordKind, decode_record, encode_record};
 use meridian_wire::tls::{Identity, IdentityError};
@@ -33,6 +31,7 @@ use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use crate::lifetime::Lifetime;
 use crate::private_files::write_atomically;
 
 /// The name of the file in the data directory.
@@ -244,52 +243,10 @@ fn authorities(pem: &str) -> Result<Vec<(Fingerprint, String)>> {
     certificates.collect()
 }
 
-/// Returns the expiry time of the first certificate in a PEM text.
+/// Returns the earliest expiry time in a chain of certificates in PEM form.
 fn expires_unix_ms(pem: &str) -> Option<u64> {
-    let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
-    // Enter `Certificate` and then `TBSCertificate`, to reach the fields (RFC 5280, section 4.1).
-    let mut fields = Der(&certificate).enter()?.enter()?;
-    let (tag, _) = fields.next()?;
-    // Skip to the validity field. It follows the optional version (tag [0]), the serial number, the algorithm and the
-    // issuer.
-    let before_validity = if tag == 0xa0 { 3 } else { 2 };
-    (0..before_validity).try_for_each(|_| fields.next().map(drop))?;
-    let mut validity = fields.enter()?;
-    validity.next()?;
-    let (tag, text) = validity.next()?;
-    let text = std::str::from_utf8(text).ok()?;
-    // UTCTime has two digits for the years 1950 to 2049, GeneralizedTime has four.
-    let text = match (tag, text.get(..2)?) {
-        (0x17, year) if year >= "50" => format!("19{text}"),
-        (0x17, _) => format!("20{text}"),
-        _ => text.to_owned(),
-    };
-    let time = DateTime::strptime("%Y%m%d%H%M%SZ", text).ok()?.to_zoned(TimeZone::UTC).ok()?;
-    u64::try_from(time.timestamp().as_millisecond()).ok()
-}
-
-/// A sequence of DER values: tag, length, content.
-struct Der<'a>(&'a [u8]);
-
-impl<'a> Der<'a> {
-    fn next(&mut self) -> Option<(u8, &'a [u8])> {
-        let (tag, rest) = self.0.split_first()?;
-        let (first, rest) = rest.split_first()?;
-        let (length, rest) = match first {
-            0..0x80 => (usize::from(*first), rest),
-            _ => {
-                let (bytes, rest) = rest.split_at_checked(usize::from(first & 0x7f).min(4))?;
-                (bytes.iter().fold(0, |length, byte| length << 8 | usize::from(*byte)), rest)
-            }
-        };
-        let (content, rest) = rest.split_at_checked(length)?;
-        self.0 = rest;
-        Some((*tag, content))
-    }
-
-    fn enter(&mut self) -> Option<Der<'a>> {
-        self.next().map(|(_, content)| Der(content))
-    }
+    let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten();
+    chain.filter_map(|certificate| Some(Lifetime::of(&certificate)?.ends_unix_ms)).min()
 }
 
 #[cfg(test)]

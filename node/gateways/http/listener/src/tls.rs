@@ -84,6 +84,8 @@ struct Stamp {
 pub struct ClientTls {
     files: Vec<IdentityFiles>,
     current: RwLock<Arc<ServerConfig>>,
+    /// Those in `current`, in the order of `files`.
+    identities: RwLock<Vec<Arc<CertifiedKey>>>,
     /// The metadata of the files at the last load, whether it succeeded or not.
     seen: Mutex<Vec<[Option<Stamp>; 2]>>,
     /// The outcome of the last load.
@@ -102,8 +104,22 @@ impl ClientTls {
             return Err(TlsFileError::TooMany);
         }
         let seen = files.iter().map(IdentityFiles::stamps).collect();
-        let (current, seen) = (RwLock::new(Arc::new(load(&files)?)), Mutex::new(seen));
-        Ok(Self { files, current, seen, loaded: Mutex::new(Ok(())), counts: TlsCounts::default() })
+        let Loaded { config, identities } = load(&files)?;
+        Ok(Self {
+            files,
+            current: RwLock::new(Arc::new(config)),
+            identities: RwLock::new(identities),
+            seen: Mutex::new(seen),
+            loaded: Mutex::new(Ok(())),
+            counts: TlsCounts::default(),
+        })
+    }
+
+    /// The chains that clients get now, each with its file. The file may have other content by now.
+    pub fn chains(&self) -> Vec<(&Path, Vec<CertificateDer<'static>>)> {
+        let identities = self.identities.read();
+        let files = self.files.iter().map(|files| files.certificate.as_path());
+        files.zip(identities.iter().map(|identity| identity.cert.clone())).collect()
     }
 
     /// The configuration for the next connection.
@@ -124,8 +140,9 @@ impl ClientTls {
         let loaded = load(&self.files);
         *self.loaded.lock() = loaded.as_ref().map(drop).map_err(ToString::to_string);
         match loaded {
-            Ok(config) => {
+            Ok(Loaded { config, identities }) => {
                 *self.current.write() = Arc::new(config);
+                *self.identities.write() = identities;
                 add_one(&self.counts.reloaded);
                 tracing::info!(certificate = %self.files[0].certificate.display(), "reloaded the TLS certificates");
                 true
@@ -196,7 +213,12 @@ fn is_for(identity: &CertifiedKey, name: &ServerName<'_>) -> bool {
     certificate.is_ok_and(|certificate| verify_server_name(&certificate, name).is_ok())
 }
 
-fn load(files: &[IdentityFiles]) -> Result<ServerConfig, TlsFileError> {
+struct Loaded {
+    config: ServerConfig,
+    identities: Vec<Arc<CertifiedKey>>,
+}
+
+fn load(files: &[IdentityFiles]) -> Result<Loaded, TlsFileError> {
     let identities: Vec<_> = files.iter().map(load_identity).collect::<Result<_, _>>()?;
     let first = &files[0];
     let mut config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
@@ -207,9 +229,9 @@ fn load(files: &[IdentityFiles]) -> Result<ServerConfig, TlsFileError> {
             source,
         })?
         .with_no_client_auth()
-        .with_cert_resolver(Arc::new(ByName(identities)));
+        .with_cert_resolver(Arc::new(ByName(identities.clone())));
     config.alpn_protocols = ALPN.map(<[u8]>::to_vec).into();
-    Ok(config)
+    Ok(Loaded { config, identities })
 }
 
 fn load_identity(files: &IdentityFiles) -> Result<Arc<CertifiedKey>, TlsFileError> {

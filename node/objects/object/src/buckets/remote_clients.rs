@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use meridian_env::{Cache, block_in_place, entropy};
 use meridian_index::{RemoteRow, query, remote_row};
+use meridian_outside::{Dependency, DependencyKind, Watched};
 use meridian_remote::object_store::ObjectStore;
 use meridian_remote::object_store::list::PaginatedListStore;
-use meridian_remote::{Client, RemoteError, RemoteSettings, Remotes, Traffic};
+use meridian_remote::{Client, RemoteError, RemoteSettings, Remotes, Traffic, probe_reads};
 use meridian_rows::{ObjectError, Rows};
 use meridian_sigv4::{ClusterKeys, NONCE_LENGTH, Purpose};
 use meridian_types::PartitionId;
@@ -32,6 +33,14 @@ struct Kept {
     traffic: Arc<Traffic>,
     sealed: Vec<u8>,
     by_bucket: Cache<Option<String>, Client, CLIENTS_MAX>,
+    /// By bucket, because a key may have lost its rights for only one. They outlive the clients.
+    dependencies: BTreeMap<Option<String>, Dependency>,
+}
+
+/// A new record of the calls to a bucket of a remote. `None` stands for the bucket that it was registered with.
+pub(super) fn new_dependency(remote: &str, bucket: Option<&str>) -> Dependency {
+    let of_bucket = bucket.map(|bucket| format!("the bucket {bucket} of ")).unwrap_or_default();
+    Dependency::new(DependencyKind::Remote, format!("{of_bucket}the remote {remote}"))
 }
 
 /// No access key contains a slash, so these texts can't be opened as the secrets of users.
@@ -59,6 +68,22 @@ impl RemoteClients {
         self.kept.lock().iter().map(|(name, kept)| (name.clone(), Arc::clone(&kept.traffic))).collect()
     }
 
+    fn dependency(&self, remote: &str, bucket: Option<&str>) -> Dependency {
+        let mut all = self.kept.lock();
+        let known = all.entry(remote.to_owned()).or_default().dependencies.entry(bucket.map(str::to_owned));
+        known.or_insert_with(|| new_dependency(remote, bucket)).clone()
+    }
+
+    pub fn watched(self: &Arc<Self>, remote: &str, bucket: Option<&str>, prefix: &str) -> Watched {
+        let target = ProbeTarget {
+            clients: Arc::clone(self),
+            remote: remote.to_owned(),
+            bucket: bucket.map(str::to_owned),
+            prefix: prefix.to_owned(),
+        };
+        self.dependency(remote, bucket).probed_by(target, ProbeTarget::probe)
+    }
+
     async fn row(&self, name: &str) -> Result<Option<RemoteRow>, ObjectError> {
         let local = self.rows.local_view(PartitionId::CATALOG).ok().and_then(|view| remote_row(&view, name).ok()?);
         if local.is_some() {
@@ -78,7 +103,8 @@ impl RemoteClients {
             }
         };
         let settings = self.settings(row).map_err(|error| error.to_string())?;
-        let client = block_in_place(|| settings.client(bucket, &self.sender, traffic))?;
+        let dependency = self.dependency(&row.name, bucket);
+        let client = block_in_place(|| settings.client(bucket, &self.sender, traffic, dependency))?;
         let mut all = self.kept.lock();
         let kept = all.entry(row.name.clone()).or_default();
         if kept.sealed != row.sealed {
@@ -87,6 +113,23 @@ impl RemoteClients {
         }
         kept.by_bucket.insert(key, client.clone());
         Ok(client)
+    }
+}
+
+/// It has no client of its own, so that it follows a change of the remote's settings at once.
+#[derive(Clone)]
+struct ProbeTarget {
+    clients: Arc<RemoteClients>,
+    remote: String,
+    bucket: Option<String>,
+    prefix: String,
+}
+
+impl ProbeTarget {
+    async fn probe(self) -> Result<(), String> {
+        let in_words = |error: RemoteError| format!("it {}", error.cause);
+        let store = self.clients.open(&self.remote, self.bucket.as_deref()).await.map_err(in_words)?;
+        probe_reads(&self.remote, &*store, &self.prefix).await.map_err(in_words)
     }
 }
 

@@ -12,6 +12,7 @@ use meridian_env::block_in_place;
 use meridian_index::{
     CatalogOperation, Outcome, RemoteChange, RemoteLocation, RemoteRow, is_remote_name, queries, query,
 };
+use meridian_outside::Watched;
 use meridian_remote::{Quirks, RemoteError, RemoteSettings, Remotes, Traffic, learn, probe, refuses_checksums};
 use meridian_rows::{ObjectError, RefusalCode, index_error, unexpected};
 use meridian_sigv4::key_version;
@@ -19,6 +20,7 @@ use meridian_types::{PartitionId, Planted, Timestamp};
 use tokio::time::{Instant, sleep};
 
 use super::Buckets;
+use super::remote_clients::new_dependency;
 
 /// The maximum number of remotes, including the removed ones.
 const REMOTES_MAX: usize = 256;
@@ -211,22 +213,9 @@ impl RemoteStores<'_> {
         probe(name, &*client.store).await.map_err(|error| ObjectError::unavailable(error.to_string()))
     }
 
-    /// Why remotes can't be read now, if there are such. It costs one HEAD for each.
-    #[boxed]
-    pub async fn failing_remotes(&self) -> Option<String> {
-        use meridian_remote::object_store::{Error, ObjectStoreExt};
-        let mut problems = Vec::new();
-        for row in self.remote_rows().await.ok()? {
-            let problem = match self.buckets.node.remotes.client(&row, None) {
-                Ok(client) => match client.store.head(&"probe".into()).await {
-                    Ok(_) | Err(Error::NotFound { .. }) => continue,
-                    Err(error) => meridian_remote::RemoteError::new(&row.name, &error).to_string(),
-                },
-                Err(reason) => reason,
-            };
-            problems.push(problem);
-        }
-        Some(problems.join("; ")).filter(|text| !text.is_empty())
+    /// A bucket of a remote, with a probe below `prefix`. `bucket` is as in `Remotes::open`.
+    pub fn watched(&self, remote: &str, bucket: Option<&str>, prefix: &str) -> Watched {
+        self.buckets.node.remotes.watched(remote, bucket, prefix)
     }
 
     /// Marks a remote as removed. Its objects stay. Repeating the call succeeds.
@@ -260,7 +249,9 @@ impl RemoteStores<'_> {
         mut settings: RemoteSettings,
     ) -> Result<Vec<u8>, ObjectError> {
         let store = |settings: &RemoteSettings, bucket| {
-            let client = block_in_place(|| settings.client(bucket, self.cluster_id(), Arc::default()));
+            // Nothing depends on these settings yet, so their failures raise no check.
+            let unwatched = new_dependency(name, bucket);
+            let client = block_in_place(|| settings.client(bucket, self.cluster_id(), Arc::default(), unwatched));
             client.map(|client| client.store).map_err(refused)
         };
         let advice = "nothing was changed; check the address, the bucket and the rights of the key";

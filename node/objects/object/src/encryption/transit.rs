@@ -18,8 +18,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use meridian_env::{Cache, entropy};
+use meridian_outside::{Dependency, DependencyKind, Watched};
 use meridian_rows::{ObjectError, RefusalCode};
 use meridian_s3_client::HttpClient;
 use parking_lot::Mutex;
@@ -68,6 +69,7 @@ struct Current {
 
 pub(super) struct Transit {
     config: TransitConfig,
+    dependency: Dependency,
     requests: Semaphore,
     /// By the name of the key.
     current: Mutex<BTreeMap<String, Current>>,
@@ -79,6 +81,7 @@ pub(super) struct Transit {
 impl Transit {
     pub fn new(config: TransitConfig) -> Self {
         Self {
+            dependency: Dependency::new(DependencyKind::Kms, format!("the KMS at {}", config.url)),
             config,
             requests: Semaphore::new(REQUESTS_MAX),
             current: Mutex::default(),
@@ -133,18 +136,23 @@ impl Transit {
         Ok(key)
     }
 
+    pub fn watched(self: &Arc<Self>) -> Watched {
+        self.dependency.probed_by(Arc::clone(self), Self::probe)
+    }
+
     /// Checks that the KMS responds, and accepts the token for some time yet. It sends a ciphertext that no key can
     /// open.
-    pub async fn probe(&self) -> Result<(), ObjectError> {
+    async fn probe(self: Arc<Self>) -> Result<(), String> {
         // A narrow policy may allow only the keys that are in use.
         let name = self.current.lock().keys().next().cloned().unwrap_or_else(|| PROBED_KEY.to_owned());
-        match self.call("decrypt", &name, serde_json::json!({ "ciphertext": "vault:v1:" }), "plaintext").await {
-            Ok(_) | Err(ObjectError::Refused { .. }) => {}
-            Err(error) => return Err(error),
+        let url = format!("{}/decrypt/{}", self.config.url, name_in_kms(&self.config.key_prefix, &name));
+        let (status, reply) = self.send(Method::POST, url, json!({ "ciphertext": "vault:v1:" })).await?;
+        if !matches!(status, StatusCode::OK | StatusCode::BAD_REQUEST) {
+            return Err(format!("it responded with {status}: {}", reason_in(&reply)));
         }
         let Some(left) = self.token_end.lock().and_then(|end| end.near()) else { return Ok(()) };
         let left = meridian_types::short_duration(left.as_millis() as u64);
-        Err(ObjectError::unavailable(format!("the token for the KMS ends in {left}, and can't be renewed; replace it")))
+        Err(format!("the token for the KMS ends in {left}, and can't be renewed; replace it"))
     }
 
     async fn send(&self, method: Method, url: String, body: Value) -> Result<(StatusCode, Value), String> {
@@ -160,7 +168,8 @@ impl Transit {
             self.config.client.call(request, DEADLINE).await.map_err(|error| error.to_string())
         };
         let late = || Err(format!("no response within {} s", DEADLINE.as_secs()));
-        let response = tokio::time::timeout(DEADLINE, exchange).await.unwrap_or_else(|_| late())?;
+        let in_time = async { tokio::time::timeout(DEADLINE, exchange).await.unwrap_or_else(|_| late()) };
+        let response = self.dependency.call(in_time, fault).await?;
         Ok((response.status(), serde_json::from_slice(response.body()).unwrap_or_default()))
     }
 
@@ -169,7 +178,7 @@ impl Transit {
         let name = name_in_kms(&self.config.key_prefix, name);
         let sent = self.send(Method::POST, format!("{}/{verb}/{name}", self.config.url), body).await;
         let (status, reply) = sent.map_err(|reason| self.unavailable(&reason))?;
-        let reason = reply["errors"][0].as_str().unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ");
+        let reason = reason_in(&reply);
         match (status, reply["data"][field].as_str()) {
             (StatusCode::OK, Some(text)) => Ok(Zeroizing::new(text.to_owned())),
             (StatusCode::BAD_REQUEST, _) => Err(ObjectError::Refused {
@@ -193,6 +202,18 @@ impl Transit {
         tracing::warn!(kms = self.config.url, reason, "the KMS can't be used");
         ObjectError::unavailable(format!("the KMS can't be used, so encrypted objects have to wait: {reason}"))
     }
+}
+
+/// A refusal may concern only the key that a client has named. The probe finds out whether it is the token.
+fn fault(sent: &Result<Response<Bytes>, String>) -> Option<String> {
+    match sent {
+        Ok(response) => response.status().is_server_error().then(|| format!("it responded with {}", response.status())),
+        Err(reason) => Some(reason.clone()),
+    }
+}
+
+fn reason_in(reply: &Value) -> String {
+    reply["errors"][0].as_str().unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// The version of the KMS's key, such as `vault:v2`.
