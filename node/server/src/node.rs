@@ -10,6 +10,7 @@ mod clients;
 mod consensus;
 mod damaged_store;
 mod dependencies;
+mod failed_requests;
 mod findings;
 mod forwarding;
 mod group_plans;

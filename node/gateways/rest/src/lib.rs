@@ -19,6 +19,7 @@
 mod admin;
 mod blob;
 mod console;
+mod failures;
 mod files;
 mod metrics;
 mod openapi;
@@ -29,6 +30,7 @@ pub use admin::status::disk_checks;
 pub use admin::{AdminKeys, NodeView};
 pub use blob::{Assigned, BlobAuth};
 pub use console::{ConsoleFiles, PublicAddresses, install_console};
+pub use failures::RequestFailures;
 pub use meridian_http_api::{S3Body, S3Handler};
 pub use meridian_webdav::DavMethod;
 pub use metrics::{NodeMetrics, RequestKind};

@@ -10,6 +10,8 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle, 
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
+use crate::failures::RequestFailures;
+
 /// Upper bounds of the latency buckets, in seconds.
 pub(crate) const LATENCY_BUCKETS_SECONDS: [f64; 14] =
     [0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
@@ -157,6 +159,7 @@ pub struct NodeMetrics {
     replaced: Mutex<BTreeMap<&'static str, String>>,
     /// The S3 requests since `take_counts`.
     counts: RequestCounts<AtomicU64>,
+    pub failures: RequestFailures,
 }
 
 /// The S3 requests of some time. It is stored (docs/formats/node-directory.md).
@@ -219,6 +222,7 @@ impl NodeMetrics {
             requests: RwLock::default(),
             replaced: Mutex::default(),
             counts: RequestCounts::default(),
+            failures: RequestFailures::default(),
         };
         metrics.describe();
         metrics

@@ -36,6 +36,7 @@ use crate::admin::traffic::TrafficRecorder;
 use crate::admin::{self, AdminKeys, AdminState, NodeView, SIGV4_SERVICE};
 use crate::blob::{self, BlobAuth, BlobState, FrequentCall};
 use crate::console::{self, ConsoleState, PublicAddresses, isolate, respond_to_s3, uri_for_s3};
+use crate::failures::Outage;
 use crate::files;
 use crate::metrics::{NodeMetrics, RequestKind};
 use crate::openapi::{Description, Document, JSON, Routes};
@@ -142,6 +143,9 @@ pub async fn serve(config: RestConfig, listener: TcpListener) {
                     request.extensions_mut().insert(caller.clone());
                     request.extensions_mut().insert(peer);
                     let mut response = gateway.respond(request.map(Body::new)).await;
+                    if response.status().is_server_error() {
+                        gateway.note_outage(&response);
+                    }
                     caller.note(is_logged, &mut response);
                     response
                 }
@@ -173,6 +177,13 @@ impl Gateway {
             config.addresses.own_host().map(Arc::from),
         );
         Self { router: router(config, &blobs, admin_state), blobs, metrics: Arc::clone(&config.metrics) }
+    }
+
+    /// WebDAV and the console are counted by the S3 gateway, which runs their requests.
+    fn note_outage(&self, response: &Response) {
+        if let Some(Outage { request, cause }) = response.extensions().get::<Outage>() {
+            self.metrics.failures.note(tokio::time::Instant::now(), request, cause);
+        }
     }
 
     /// Handles one request. The most frequent requests bypass the router, because the router's layers account for a

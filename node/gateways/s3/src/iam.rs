@@ -36,7 +36,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::request::Parts;
 use http::{Method, Response};
 use meridian_http_listener::KeyLimits;
-use meridian_object::{MemberKind, Objects, SessionError, SourceKey};
+use meridian_object::{MemberKind, ObjectError, Objects, SessionError, SourceKey};
 use meridian_sigv4::{Claim, PayloadHash, Verifier, VerifyError};
 use response::{IamError, Service, error_response, success_response};
 use s3s::Body;
@@ -219,7 +219,7 @@ impl Iam {
         match (is_session, token) {
             (false, token) => {
                 let found = self.credentials.principal(access_key).await;
-                let found = found.map_err(|failure| users_unknown(&failure))?;
+                let found = found.map_err(|failure| users_unknown(&failure.0))?;
                 found.filter(|_| token.is_none()).ok_or_else(IamError::unknown_key)
             }
             (true, Some(token)) => {
@@ -236,9 +236,9 @@ impl Iam {
     }
 }
 
-fn users_unknown(failure: &dyn std::fmt::Display) -> IamError {
+fn users_unknown(failure: &ObjectError) -> IamError {
     tracing::warn!(%failure, "the users can't be read");
-    IamError::new("ServiceUnavailable", 503, "The users can't be looked up now. Please try again.")
+    IamError::new("ServiceUnavailable", 503, "The users can't be looked up now. Please try again.").because_of(failure)
 }
 
 fn signature_error(failure: VerifyError) -> IamError {

@@ -28,6 +28,7 @@ kinds! {
     NodeNotReady "node-not-ready" Error "a-node-is-not-ready",
     VersionsDiffer "versions-differ" Warning "a-node-is-not-ready",
     WorkerFails "worker-fails" Warning "a-node-is-not-ready",
+    RequestsFail "requests-fail" Error "requests-fail",
     ClockWrong "clock-wrong" Error "a-clock-is-wrong",
     CertificateExpires "certificate-expires" Warning "a-service-outside-fails",
     GroupUnavailable "group-unavailable" Error "most-nodes-of-a-datacenter-are-lost",
@@ -92,8 +93,8 @@ impl CheckKind {
             id: self.id().to_owned(),
             severity: self.row().1,
             datacenter: String::new(),
-            subject: subject.into(),
-            text: text.into(),
+            subject: printable(&subject.into()),
+            text: printable(&text.into()),
             next_step: next_step.into(),
             since_unix_ms: None,
             muted_until_unix_ms: None,
@@ -102,9 +103,23 @@ impl CheckKind {
     }
 }
 
+/// A check may quote a key, or the message of another server. Neither must be able to control a terminal, to begin a
+/// line that looks like another check, or to reverse the rest of its line.
+fn printable(text: &str) -> String {
+    let is_control =
+        |letter: char| letter.is_control() || matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    text.replace(is_control, "\u{fffd}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_check_has_no_control_characters() {
+        let check = CheckKind::RequestsFail.of("a\nb", "\x1b[2J\u{202e}ä", "");
+        assert_eq!([check.subject, check.text], ["a\u{fffd}b", "\u{fffd}[2J\u{fffd}ä"]);
+    }
 
     #[test]
     fn each_check_has_its_row_and_its_section_in_the_guide() {

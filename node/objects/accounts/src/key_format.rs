@@ -25,7 +25,7 @@ pub(crate) fn is_session_key(access_key: &str) -> bool {
 /// `Unavailable`: the version is not known yet. This node gets it within seconds.
 pub(crate) fn check_key_version(keys: &ClusterKeys, access_key: &str) -> Result<(), ObjectError> {
     match session_key_version(access_key).map(|version| keys.get(version)) {
-        Some(Err(error @ SealError::UnknownKey(_))) => Err(ObjectError::unavailable(error.to_string())),
+        Some(Err(error @ SealError::UnknownKey(_))) => Err(ObjectError::unavailable_for_request(error.to_string())),
         _ => Ok(()),
     }
 }

@@ -100,7 +100,7 @@ impl Copier {
     /// `BadDigest` for damaged bytes; `Unavailable` with the reason for other failures, including a version that exists
     /// but can't be imported.
     pub async fn copy_up(&self, key: &ObjectKey, version: Option<&str>) -> Result<(), ObjectError> {
-        let unavailable = |reason: String| ObjectError::Unavailable { reason, retry_after_s: 2 };
+        let unavailable = ObjectError::unavailable;
         let source = self.source.versions_of(key.as_str()).await.map_err(|error| unavailable(error.to_string()))?;
         let here = self.here_of(key.as_str()).await?;
         let wanted = match version {

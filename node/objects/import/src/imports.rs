@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use http::StatusCode;
 use meridian_boxed::boxed;
 use meridian_index::Having;
 use meridian_object::{
@@ -46,7 +47,7 @@ const COPY_UP_WAIT: Duration = Duration::from_secs(5);
 const DOWN_FOR: Duration = Duration::from_secs(5);
 /// A client's read can import an object on demand. This is the maximum number of such concurrent imports on this node.
 const READS_IMPORTING_MAX: usize = 64;
-const RETRY_AFTER_S: u32 = 2;
+const SOURCE: &str = "the store that this bucket is imported from";
 const OTHER_ORDER: &str =
     "it does not list in byte order, and has too many keys to sort; wait for the first pass of the import";
 
@@ -131,9 +132,16 @@ pub(crate) fn progress_of(bucket: &BucketRow) -> Option<ImportProgress> {
 }
 
 pub(crate) fn unavailable(error: impl std::fmt::Display) -> ObjectError {
-    ObjectError::Unavailable {
-        reason: format!("the store that this bucket is imported from: {error}"),
-        retry_after_s: RETRY_AFTER_S,
+    ObjectError::unavailable(format!("{SOURCE}: {error}"))
+}
+
+/// For a request with a key, a version or a prefix that the client has chosen, and that the source may not accept.
+fn failed(error: SourceError) -> ObjectError {
+    match error {
+        SourceError::Refused { status: StatusCode::BAD_REQUEST | StatusCode::URI_TOO_LONG, .. } => {
+            ObjectError::unavailable_for_request(format!("{SOURCE}: {error}"))
+        }
+        _ => unavailable(error),
     }
 }
 
@@ -190,7 +198,9 @@ impl BaseBytes for OldBody {
         let parts = parts_of(&self.source, version, count, self.size, true).await.map_err(unavailable)?;
         match parts.filter(|parts| parts.certainty == Certainty::Said) {
             Some(parts) => Ok(part_sizes(&parts.sizes)),
-            None => Err(unavailable("it does not report part sizes; read the object without a part number")),
+            None => Err(ObjectError::unavailable_for_request(format!(
+                "{SOURCE}: it does not report part sizes; read the object without a part number"
+            ))),
         }
     }
 
@@ -249,7 +259,7 @@ impl Imports {
                 }
             })
         };
-        let Some(id) = linked.call_source(wait, named).await.map_err(unavailable)? else { return Ok(None) };
+        let Some(id) = linked.call_source(wait, named).await.map_err(failed)? else { return Ok(None) };
         let Some(head) = self.head(linked, wait, key, id.as_deref(), here).await? else { return Ok(None) };
         if version.is_some() || bucket.settings.versioning == Versioning::Off {
             return Ok(Some(Found { id, head }));
@@ -260,7 +270,7 @@ impl Imports {
         if !is_removed(head.version_id.as_deref()) {
             return Ok(Some(Found { id, head }));
         }
-        let versions = linked.call_source(wait, source.versions_of(key.as_str())).await.map_err(unavailable)?;
+        let versions = linked.call_source(wait, source.versions_of(key.as_str())).await.map_err(failed)?;
         let current = versions.into_iter().find(|version| !is_removed(version.id.as_deref()));
         let Some(current) = current.filter(|current| current.etag.is_some()) else { return Ok(None) };
         let id = Some(current.id.unwrap_or_else(|| "null".to_owned()));
@@ -290,7 +300,7 @@ impl Imports {
                 }
                 Ok(None)
             }
-            Err(error) => Err(unavailable(error)),
+            Err(error) => Err(failed(error)),
         }
     }
 }
@@ -420,7 +430,7 @@ fn without_source<T>(bucket: &BucketRow, error: SourceError) -> Result<Option<T>
             tracing::debug!(%error, bucket = bucket.name.as_str(), "listing without the source store");
             Ok(None)
         }
-        false => Err(unavailable(error)),
+        false => Err(failed(error)),
     }
 }
 

@@ -260,6 +260,12 @@ impl Objects {
             require(&row, what)?;
         }
         match row.settings.home.filter(|home| *home != self.rows.datacenter()) {
+            Some(home) if self.rows.members().iter().all(|(id, _)| *id != home) => {
+                Err(ObjectError::unavailable(format!(
+                    "datacenter {home}, the home of bucket {name}, is not in the cluster: choose another one with \
+                 `meridian bucket set {name} --home DATACENTER`"
+                )))
+            }
             Some(home) => Err(ObjectError::HomeElsewhere { bucket: row.name.clone(), home: self.rows.name_of(home) }),
             None => self.acks().admit_within_budget(self.rows.trace(), &row, self.buckets.code_of(&row)).map(|()| row),
         }

@@ -121,7 +121,12 @@ pub enum ObjectError {
     Busy(&'static str),
     /// The operation is not possible now (503 with Retry-After). A mutation may or may not have been committed.
     #[error("unavailable: {reason}")]
-    Unavailable { reason: String, retry_after_s: u32 },
+    Unavailable {
+        reason: String,
+        retry_after_s: u32,
+        /// A client can get this error from a healthy cluster, by what it sends.
+        is_of_request: bool,
+    },
     /// The write is durable in the local datacenter (`region`) and is kept, but the other `datacenters` did not confirm
     /// in time that they have it (remote-ack-needs-bytes): 503.
     #[error(
@@ -157,7 +162,24 @@ impl ObjectError {
     }
 
     pub fn unavailable(reason: impl Into<String>) -> Self {
-        Self::Unavailable { reason: reason.into(), retry_after_s: RETRY_AFTER_S }
+        Self::Unavailable { reason: reason.into(), retry_after_s: RETRY_AFTER_S, is_of_request: false }
+    }
+
+    /// `Unavailable` for a cause that a client can bring about, such as a forged token. It raises no health check.
+    pub fn unavailable_for_request(reason: impl Into<String>) -> Self {
+        Self::Unavailable { reason: reason.into(), retry_after_s: RETRY_AFTER_S, is_of_request: true }
+    }
+
+    /// The cause, if this error shows that the cluster does not serve (green-means-served). Overload does not count,
+    /// nor does a write that was sent to the wrong datacenter, or a token that is ahead of this one.
+    pub fn outage(&self) -> Option<String> {
+        match self {
+            Self::Unavailable { reason, is_of_request: false, .. }
+            | Self::Storage(reason)
+            | Self::Body(StreamError::Storage(reason)) => Some(reason.clone()),
+            Self::BucketFrozen(_) | Self::NotAcknowledged { .. } => Some(self.to_string()),
+            _ => None,
+        }
     }
 }
 
@@ -250,7 +272,7 @@ pub fn refusal(outcome: &Outcome, bucket: &BucketName) -> Option<ObjectError> {
         ),
         Outcome::Refused(Refusal::BeingRenamed) => ObjectError::Busy("the object is being renamed"),
         Outcome::Refused(Refusal::TookTooLong) => {
-            ObjectError::unavailable("the request exceeded the time limit for a write; retry")
+            ObjectError::unavailable_for_request("the request exceeded the time limit for a write; retry")
         }
         _ => return None,
     })

@@ -118,7 +118,7 @@ impl Rows {
         let seen = self.trace.token().iter().map(|(_, time)| time).max().unwrap_or(Timestamp::ZERO);
         match self.node.clock.is_too_far_ahead(seen.ms_since(self.wall()) as i64) {
             false => Ok(seen),
-            true => Err(ObjectError::unavailable(format!("{AFTER_HEADER} is ahead of this node's clock"))),
+            true => Err(ObjectError::unavailable_for_request(format!("{AFTER_HEADER} is ahead of this node's clock"))),
         }
     }
 
@@ -131,6 +131,11 @@ impl Rows {
     /// Call this before a change that an authorised client has asked for, so that its stamps have the date.
     pub fn vouch_for_date(&self) {
         self.node.clock.vouch();
+    }
+
+    /// See `HybridClock::windows_aged_through`.
+    pub fn windows_aged_through(&self) -> Timestamp {
+        self.node.clock.windows_aged_through()
     }
 
     /// See `HybridClock::windows_aged_bound`.

@@ -113,6 +113,7 @@ pub(super) async fn serve(
     });
     serving.spawn(super::findings::Announcer::new(&view));
     serving.spawn(super::dependencies::DependencyWatch::new(&view, &objects, &imports, &ports, serving));
+    serving.spawn(super::failed_requests::FailedRequests::new(&view));
     let (readiness, exposure) = (Arc::downgrade(&view), &view.config.exposure);
     let is_ready = Arc::new(move || readiness.upgrade().is_some_and(|view| view.readiness().ready));
     let s3 = S3Config { is_ready: Some(is_ready), ..s3 };
@@ -271,5 +272,9 @@ impl RequestObserver for S3Requests {
     fn observe(&self, report: &RequestReport<'_>) {
         let lengths = (report.request_bytes.unwrap_or(0), report.response_bytes.unwrap_or(0));
         self.0.s3_request(report.operation, report.status, report.latency, lengths);
+    }
+
+    fn observe_outage(&self, request: &str, cause: &str) {
+        self.0.failures.note(tokio::time::Instant::now(), request, cause);
     }
 }

@@ -18,9 +18,10 @@ use super::view::View;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// An announced text is cut to this many bytes, and further if the texts would not fit into a gossip value.
 const TEXT_LENGTH_MAX: usize = 360;
-/// The gossip keys. The values of the first two are JSON arrays of pairs: the id of a check, and its text.
+/// The gossip keys. The values of the first three are JSON arrays of pairs: the id of a check, and its text.
 const OF_NODE: &str = "checks";
 pub(super) const OF_SERVICES: &str = "service_checks";
+pub(super) const OF_REQUESTS: &str = "request_checks";
 const VERSION: &str = "version";
 /// The metadata disk is nearly full below a fiftieth of its size, or below a tenth if that is less than this.
 const METADATA_FREE_BYTES_MIN: u64 = 10 << 30;
@@ -85,9 +86,10 @@ pub(super) fn of_all_nodes(view: &View) -> Vec<Check> {
             found.retain(|(kind, _)| *kind == CheckKind::DiskFillsUp);
             found.extend(present(view).into_iter().filter(|it| is_announced || it.0 != CheckKind::NodeNotReady));
         }
-        for (kind, text) in found.into_iter().chain(announced(OF_SERVICES)) {
+        for (kind, text) in found.into_iter().chain(announced(OF_SERVICES)).chain(announced(OF_REQUESTS)) {
             let step = match kind {
                 CheckKind::NodeNotReady => "see `meridian ready` at that node",
+                CheckKind::RequestsFail => "see the other checks, and the log of that node",
                 CheckKind::KmsFails => "check the KMS, and the token in the section [kms] of node.toml",
                 CheckKind::SignOnFails => "check that service, `meridian sso list`, and [ldap] in node.toml",
                 CheckKind::RemoteFails => "see `meridian remote check`",

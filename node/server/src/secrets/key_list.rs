@@ -214,10 +214,7 @@ impl KmsKeys for KeyFile {
 
     fn make(&self, id: &str) -> Result<Option<KmsKey>, ObjectError> {
         let made = (self.make_keys && is_kms_key_id(id)).then(|| self.add(id)).transpose();
-        made.map_err(|error| ObjectError::Unavailable {
-            reason: format!("create key {id}: {error:#}"),
-            retry_after_s: 1,
-        })
+        made.map_err(|error| ObjectError::unavailable(format!("create key {id}: {error:#}")))
     }
 }
 

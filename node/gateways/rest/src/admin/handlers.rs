@@ -169,7 +169,10 @@ impl Refusal {
 
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
-        refuse(self.status, &self.message)
+        let response = refuse(self.status, &self.message);
+        // Commands get 503 for as long as a step waits, which is no outage.
+        let is_outage = self.status == StatusCode::INTERNAL_SERVER_ERROR;
+        crate::failures::with_outage(response, "an admin call", is_outage.then_some(self.message))
     }
 }
 

@@ -160,7 +160,7 @@ async fn assigned(state: &BlobState, arguments: &Arguments, uri: &Uri) -> Result
     let node = chosen_node(state, arguments, own)?;
     if node.id != own {
         if arguments.text(SENT_ON).is_some() {
-            return Err(BlobError::Unavailable(format!("send the request to node {}", node.name)));
+            return Err(BlobError::Elsewhere(format!("send the request to node {}", node.name)));
         }
         return Ok(sent_on(state.scheme, uri, &node, arguments));
     }

@@ -8,6 +8,7 @@ use meridian_blobs::BlobError;
 use meridian_http_api::NotUnderstood;
 use serde::Serialize;
 
+use crate::failures::with_outage;
 use crate::openapi::Description;
 
 /// `Retry-After` of responses with status 503, in seconds.
@@ -64,11 +65,15 @@ pub(super) fn refuse_blob(uri: &Uri, error: &BlobError) -> Response {
         | BlobError::BadDigest
         | BlobError::InvalidArgument { .. } => StatusCode::BAD_REQUEST,
         BlobError::Impossible(_) => StatusCode::NOT_ACCEPTABLE,
-        BlobError::Busy(_) | BlobError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+        BlobError::Busy(_) | BlobError::Unavailable(_) | BlobError::Elsewhere(_) => StatusCode::SERVICE_UNAVAILABLE,
     };
     let mut response = refuse(uri, status, &error.to_string());
     if status == StatusCode::SERVICE_UNAVAILABLE {
         response.headers_mut().insert(header::RETRY_AFTER, RETRY_AFTER_S.into());
     }
-    response
+    match error {
+        // The path is left out, because the id of a blob grants access to it.
+        BlobError::Unavailable(cause) => with_outage(response, "a request for a blob", Some(cause.clone())),
+        _ => response,
+    }
 }

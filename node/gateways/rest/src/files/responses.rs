@@ -7,6 +7,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::blob::refuse;
+use crate::failures::with_outage;
 
 /// What a write has stored. A copy or a move reports only `count`, and a new directory has no `eTag`.
 #[derive(Default, Serialize, ToSchema)]
@@ -29,7 +30,7 @@ pub(super) fn refuse_object(uri: &Uri, error: &ObjectError) -> Response {
     if status == StatusCode::SERVICE_UNAVAILABLE {
         response.headers_mut().insert(header::RETRY_AFTER, 2.into());
     }
-    response
+    with_outage(response, uri.path(), error.outage())
 }
 
 fn status_of(error: &ObjectError) -> StatusCode {

@@ -21,7 +21,7 @@ impl CatalogUsers {
 impl CredentialsProvider for CatalogUsers {
     async fn principal(&self, access_key: &str) -> Result<Option<Principal>, CredentialsError> {
         let holder = self.0.accounts().key_holder(access_key).await;
-        let holder = holder.map_err(|failure| CredentialsError(failure.to_string()))?;
+        let holder = holder.map_err(CredentialsError)?;
         Ok(holder.map(|KeyHolder { identity, secret_key }| Principal { secret_key, identity, session: None }))
     }
 

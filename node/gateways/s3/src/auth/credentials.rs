@@ -1,15 +1,15 @@
 //! Where the gateway looks up access keys.
 
 use async_trait::async_trait;
-use meridian_object::SessionError;
+use meridian_object::{ObjectError, SessionError};
 use meridian_sigv4::SecretKey;
 
 use crate::protocol::principal::Principal;
 
 /// The users could not be looked up; the response is 503.
-#[derive(Debug, Clone, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 #[error("look up an access key: {0}")]
-pub struct CredentialsError(pub String);
+pub struct CredentialsError(pub ObjectError);
 
 /// Looks up access keys. Called for each request, so implementations should read from memory.
 #[async_trait]

@@ -10,6 +10,7 @@ use s3s::{S3ErrorCode, S3Result};
 
 use crate::auth::credentials::{CredentialsError, CredentialsProvider};
 use crate::protocol::context::RequestContext;
+use crate::protocol::error_details::with_outage;
 use crate::protocol::errors::{SLOW_DOWN_S, error, unavailable};
 use crate::protocol::object_errors::object_error;
 use crate::protocol::principal::Principal;
@@ -80,8 +81,7 @@ pub(crate) async fn session_principal(
 
 async fn is_active(credentials: &dyn CredentialsProvider, key: &SourceKey) -> Result<bool, ObjectError> {
     let holder = credentials.principal(&key.access_key).await;
-    let holder = holder
-        .map_err(|failure| ObjectError::Unavailable { reason: failure.to_string(), retry_after_s: SLOW_DOWN_S })?;
+    let holder = holder.map_err(|failure| ObjectError::unavailable(failure.to_string()))?;
     Ok(holder.is_some_and(|holder| SourceKey::new(&key.access_key, &holder.secret_key) == *key))
 }
 
@@ -150,5 +150,6 @@ fn token_refused(failure: SessionError) -> s3s::S3Error {
 
 fn users_unknown(failure: CredentialsError) -> s3s::S3Error {
     tracing::warn!(%failure, "the users can't be read");
-    unavailable("The users can't be looked up now. Please try again.".to_owned(), SLOW_DOWN_S)
+    let error = unavailable("The users can't be looked up now. Please try again.".to_owned(), SLOW_DOWN_S);
+    with_outage(error, failure.0.outage())
 }

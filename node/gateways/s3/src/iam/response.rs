@@ -9,7 +9,7 @@ use meridian_object::{ObjectError, RefusalCode, UserRefusal};
 use s3s::Body;
 use s3s::dto::TimestampFormat;
 
-use crate::protocol::error_response::ErrorCode;
+use crate::protocol::error_response::note_error;
 use crate::protocol::wire_values::{format_timestamp, timestamp};
 
 /// The service whose XML a response uses.
@@ -41,11 +41,21 @@ pub(crate) struct IamError {
     pub code: &'static str,
     pub status: u16,
     pub message: String,
+    /// As `ObjectError::outage`.
+    outage: Option<String>,
 }
 
 impl IamError {
     pub fn new(code: &'static str, status: u16, message: impl Into<String>) -> Self {
-        Self { code, status, message: message.into() }
+        let message = message.into();
+        // Any account can register a provider that fails. Those of the administrator have their own check.
+        let is_outage = matches!(status, 500 | 503) && code != "IDPCommunicationError";
+        Self { code, status, outage: is_outage.then(|| message.clone()), message }
+    }
+
+    /// Takes from `failure` whether this is an outage.
+    pub fn because_of(self, failure: &ObjectError) -> Self {
+        Self { outage: failure.outage(), ..self }
     }
 
     pub fn missing_token() -> Self {
@@ -102,11 +112,12 @@ impl From<ObjectError> for IamError {
             ObjectError::Refused { code: RefusalCode::AccessDenied, message } => {
                 Self::new("AccessDenied", 403, message)
             }
-            ObjectError::Storage(reason) => {
+            ObjectError::Storage(ref reason) => {
                 tracing::error!(reason, "a change of a user failed with a storage error");
                 Self::new("ServiceFailure", 500, "We encountered an internal error. Please try again.")
+                    .because_of(&failure)
             }
-            _ => Self::new("ServiceUnavailable", 503, text),
+            _ => Self::new("ServiceUnavailable", 503, text).because_of(&failure),
         }
     }
 }
@@ -135,7 +146,7 @@ pub(super) fn error_response(service: Service, failure: &IamError, id: &str) -> 
     );
     let status = StatusCode::from_u16(failure.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = xml_response(status, text);
-    response.extensions_mut().insert(ErrorCode(code.to_owned()));
+    note_error(&mut response, code, failure.outage.clone());
     response
 }
 

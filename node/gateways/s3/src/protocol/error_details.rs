@@ -1,7 +1,8 @@
 //! The elements that S3 adds to an error document besides code and message. Examples are the name and value of a wrong
 //! argument, or the actual and the allowed size.
 
-use s3s::S3Error;
+use http::StatusCode;
+use s3s::{S3Error, S3ErrorCode};
 
 /// Longest value in an error, in bytes. Object keys always fit, but a long header value is truncated.
 const VALUE_LENGTH_MAX: usize = 1024;
@@ -22,6 +23,32 @@ pub(crate) fn with_details<const N: usize>(mut error: S3Error, details: [(&'stat
 pub(crate) fn details_of(error: &S3Error) -> &[(&'static str, String)] {
     let details = error.source().and_then(|source| source.downcast_ref::<Details>());
     details.map_or(&[], |details| &details.0)
+}
+
+/// The `source` of a server error, which has no details: what `outage_of` returns for it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0:?}")]
+struct Verdict(Option<String>);
+
+/// Says whether a server error is an outage, and why. Clients do not see that. Other errors stay as they are.
+pub(crate) fn with_outage(mut error: S3Error, cause: Option<String>) -> S3Error {
+    if may_be_outage(&error) {
+        error.set_source(Box::new(Verdict(cause)));
+    }
+    error
+}
+
+/// The cause of an error that shows that the cluster does not serve (green-means-served).
+pub(crate) fn outage_of(error: &S3Error) -> Option<String> {
+    match error.source().and_then(|source| source.downcast_ref::<Verdict>()) {
+        Some(Verdict(cause)) => cause.clone(),
+        None => may_be_outage(error).then(|| error.message().unwrap_or(error.code().as_str()).to_owned()),
+    }
+}
+
+fn may_be_outage(error: &S3Error) -> bool {
+    let status = error.status_code().unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED && *error.code() != S3ErrorCode::SlowDown
 }
 
 /// Rewrites the error that s3s returns when it can't parse a parameter. The new error has the message and the details
@@ -50,7 +77,6 @@ fn shortened(value: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use s3s::S3ErrorCode;
 
     #[test]
     fn details_keep_their_order() {

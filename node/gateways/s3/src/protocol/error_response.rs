@@ -6,13 +6,25 @@ use http::{HeaderValue, Method, Response, StatusCode};
 use s3s::{Body, S3Error};
 
 use crate::protocol::context::RequestContext;
-use crate::protocol::error_details::details_of;
+use crate::protocol::error_details::{details_of, outage_of};
 use crate::protocol::xml::Document;
 
 /// The error code, attached to a response for the access log. The access log can't read the code from the body, because
 /// some error responses have no body.
 #[derive(Clone)]
 pub(crate) struct ErrorCode(pub String);
+
+/// The cause of an error response that counts for the check `requests-fail`.
+#[derive(Clone)]
+pub(crate) struct Outage(pub String);
+
+/// Attaches to an error response what `Responder` logs and counts.
+pub(crate) fn note_error(response: &mut Response<Body>, code: &str, outage: Option<String>) {
+    response.extensions_mut().insert(ErrorCode(code.to_owned()));
+    if let Some(cause) = outage {
+        response.extensions_mut().insert(Outage(cause));
+    }
+}
 
 /// Builds the response for an error. Responses to HEAD, and 304 responses, have no body.
 pub(crate) fn error_response(
@@ -31,7 +43,7 @@ pub(crate) fn error_response(
     *response.status_mut() = status;
     *response.headers_mut() = failure.headers().cloned().unwrap_or_default();
     response.headers_mut().remove(CONTENT_TYPE);
-    response.extensions_mut().insert(ErrorCode(code.to_owned()));
+    note_error(&mut response, code, outage_of(failure));
     if status == StatusCode::NOT_MODIFIED || method == Method::HEAD {
         return response;
     }

@@ -10,7 +10,7 @@ use meridian_types::limits::PART_SIZE_MIN;
 use s3s::{S3Error, S3ErrorCode};
 
 use crate::protocol::context::{BodyFault, RequestContext};
-use crate::protocol::error_details::with_details;
+use crate::protocol::error_details::{with_details, with_outage};
 use crate::protocol::errors::{
     SLOW_DOWN_S, already_owned, error, error_with_status, internal_error, invalid_argument, invalid_request,
     no_such_key, no_such_upload, slow_down, unavailable, with_headers,
@@ -34,6 +34,11 @@ const SESSION_BEHIND_S: u32 = 2;
 /// Converts the failure of an operation to an S3 error. If the request's body could not be read, the cause is taken
 /// from `context`.
 pub(crate) fn object_error(failure: ObjectError, context: Option<&RequestContext>) -> S3Error {
+    let outage = failure.outage();
+    with_outage(for_client(failure, context), outage)
+}
+
+fn for_client(failure: ObjectError, context: Option<&RequestContext>) -> S3Error {
     use S3ErrorCode as Code;
     match failure {
         // The missing bucket or key may be the source of a copy, which does not appear in the request's path. So the
@@ -135,7 +140,7 @@ pub(crate) fn object_error(failure: ObjectError, context: Option<&RequestContext
         ObjectError::NotModified { etag, last_modified_unix_ms } => not_modified(&etag, last_modified_unix_ms),
         ObjectError::UserRefused { .. } => invalid_request(failure.to_string()),
         ObjectError::Busy(what) => slow_down(format!("Please reduce your request rate: {what}.")),
-        ObjectError::Unavailable { reason, retry_after_s } => unavailable(reason, retry_after_s),
+        ObjectError::Unavailable { reason, retry_after_s, .. } => unavailable(reason, retry_after_s),
         ObjectError::NotAcknowledged { .. } => with_headers(
             error_with_status("RemoteAckTimeout", StatusCode::SERVICE_UNAVAILABLE, failure.to_string()),
             [(RETRY_AFTER, HeaderValue::from(NOT_ACKNOWLEDGED_S))],

@@ -6,6 +6,10 @@ use std::time::Duration;
 /// Called once for each request, after the handler has returned and before the body is sent.
 pub trait RequestObserver: Send + Sync + 'static {
     fn observe(&self, report: &RequestReport<'_>);
+
+    /// Called in addition if the request has failed, and neither its client nor overload is to blame. `request` names
+    /// the operation and its object.
+    fn observe_outage(&self, request: &str, cause: &str);
 }
 
 #[derive(Debug, Clone)]

@@ -41,7 +41,7 @@ use crate::object::ObjectGateway;
 use crate::object::form::{Forms, is_form};
 use crate::object::plain_put::is_plain_put;
 use crate::protocol::context::RequestContext;
-use crate::protocol::error_response::{ErrorCode, error_response};
+use crate::protocol::error_response::{ErrorCode, Outage, error_response};
 use crate::protocol::errors::{internal_error, invalid_value, slow_down};
 use crate::protocol::operation::{Operation, query_value};
 use crate::protocol::target::{Domains, Target};
@@ -506,6 +506,12 @@ impl Responder {
         let owner = context.principal().map(|principal| principal.identity.id.as_str());
         let latency_us = latency.as_micros() as u64;
         if response.status().is_server_error() {
+            // A forwarded request counts in the datacenter that has run it.
+            if let (Some(observer), Some(Outage(cause))) = (&self.observer, response.extensions().get::<Outage>()) {
+                let name = if operation == "-" { method.as_str() } else { operation };
+                let bucket = context.target.bucket().unwrap_or_default();
+                observer.observe_outage(&format!("{name} {bucket}/{}", context.target.key()), cause);
+            }
             tracing::info!(
                 id, %method, path, operation, owner, status, latency_us, request_bytes, response_bytes, "access"
             );

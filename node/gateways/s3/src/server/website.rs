@@ -24,7 +24,8 @@ use crate::bucket::website::Visit;
 use crate::object::attributes::REDIRECT;
 use crate::protocol::context::RequestContext;
 use crate::protocol::document_xml::from_text;
-use crate::protocol::error_response::ErrorCode;
+use crate::protocol::error_details::outage_of;
+use crate::protocol::error_response::note_error;
 use crate::protocol::errors::{error, method_not_allowed, slow_down, unavailable};
 use crate::protocol::object_errors::object_error;
 use crate::protocol::operation::Operation;
@@ -168,7 +169,7 @@ fn error_page(failure: &S3Error, context: &RequestContext) -> Response<Body> {
     );
     let mut response = Response::new(Body::empty());
     (*response.status_mut(), *response.headers_mut()) = (status, failure.headers().cloned().unwrap_or_default());
-    response.extensions_mut().insert(ErrorCode(code.to_owned()));
+    note_error(&mut response, code, outage_of(failure));
     if status != StatusCode::NOT_MODIFIED {
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
         *response.body_mut() = Body::from(page);

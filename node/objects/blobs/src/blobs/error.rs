@@ -39,6 +39,9 @@ pub enum BlobError {
     /// The operation is not possible now (503). A write may or may not have taken effect, and is safe to repeat.
     #[error("unavailable: {0}")]
     Unavailable(String),
+    /// The client has to ask another node, or for another fid (503). Unlike `Unavailable`, it is no sign of a fault.
+    #[error("unavailable: {0}")]
+    Elsewhere(String),
 }
 
 impl From<ObjectError> for BlobError {

@@ -191,7 +191,7 @@ impl Blobs {
 }
 
 fn no_more(volume: VolumeId) -> BlobError {
-    BlobError::Unavailable(format!("volume {volume} accepts no more writes: request another fid from /dir/assign"))
+    BlobError::Elsewhere(format!("volume {volume} accepts no more writes: request another fid from /dir/assign"))
 }
 
 async fn check_digests(data: Bytes, md5: Option<[u8; 16]>, sha256: Option<[u8; 32]>) -> Result<(), BlobError> {

@@ -102,6 +102,15 @@ impl DriveStore {
         unavailable(RemoteError { remote: self.drive.remote.clone(), cause: cause.to_owned() })
     }
 
+    /// For a request with a key or a prefix that the client has chosen, and that the remote may not accept.
+    fn refusal(&self, error: &object_store::Error) -> ObjectError {
+        let failure = RemoteError::new(&self.drive.remote, error);
+        match ErrorResponse::of(error).status {
+            Some(400 | 414) => ObjectError::unavailable_for_request(failure.to_string()),
+            _ => unavailable(failure),
+        }
+    }
+
     async fn in_time<T>(&self, request: impl Future<Output = T>) -> Result<T, ObjectError> {
         tokio::time::timeout(RESPONSE_WAIT, request).await.map_err(|_| self.failure("does not respond in time"))
     }
@@ -117,7 +126,7 @@ impl DriveStore {
             Ok(result) => Ok(Some(result)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(error) if key.len() > SAFE_KEY_LENGTH && ErrorResponse::of(&error).status == Some(400) => Ok(None),
-            Err(error) => Err(unavailable(RemoteError::new(&self.drive.remote, &error))),
+            Err(error) => Err(self.refusal(&error)),
         }
     }
 
@@ -192,7 +201,7 @@ impl DriveStore {
     async fn page(&self, prefix: &str, options: PaginatedListOptions) -> Result<PaginatedListResult, ObjectError> {
         let store = self.remotes.open_pages(&self.drive.remote, &self.drive.bucket).await.map_err(unavailable)?;
         let page = self.in_time(store.list_paginated(Some(prefix).filter(|it| !it.is_empty()), options)).await?;
-        page.map_err(|error| unavailable(RemoteError::new(&self.drive.remote, &error)))
+        page.map_err(|error| self.refusal(&error))
     }
 
     /// About `limit` names after `after`. The page is empty only if there are none.

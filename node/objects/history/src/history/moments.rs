@@ -248,12 +248,18 @@ impl History {
         let (cache, own) = (&self.node.moments.passed, self.rows().datacenter());
         let behind = || self.rows().members().into_iter().find(|(id, _)| cache.read().get(id) < Some(&moment.of(*id)));
         let (began, mut pause) = (Instant::now(), None);
-        while let Some((_, name)) = behind() {
+        while let Some((id, name)) = behind() {
             if began.elapsed() > LOGS_WAIT {
-                return Err(ObjectError::unavailable(format!(
+                let reason = format!(
                     "not all writes of {name} up to this moment have arrived: see `meridian replication status`, or \
                      name an earlier moment"
-                )));
+                );
+                // A client may name a moment that is `LOGS_WAIT` ahead.
+                let is_recent = self.rows().wall().ms_since(moment.of(id)) < LOGS_WAIT.as_millis() as u64;
+                return Err(match is_recent {
+                    true => ObjectError::unavailable_for_request(reason),
+                    false => ObjectError::unavailable(reason),
+                });
             }
             if let Some(pause) = pause.replace(POLL_PAUSE) {
                 tokio::time::sleep(pause).await;

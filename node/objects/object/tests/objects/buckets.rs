@@ -188,7 +188,9 @@ async fn missing_chunks_are_read_from_other_datacenters_or_cause_an_error() {
     for unreachable in [true, false] {
         *stack.elsewhere.unreachable.lock() = unreachable;
         let outcome = stack.objects.get(get_request(&bucket, "k")).await;
-        let Err(ObjectError::Unavailable { reason, retry_after_s }) = outcome.map(|_| ()) else { panic!("no error") };
+        let Err(ObjectError::Unavailable { reason, retry_after_s, .. }) = outcome.map(|_| ()) else {
+            panic!("no error")
+        };
         assert!(retry_after_s > 0 && reason.contains(if unreachable { "dc-b" } else { "nowhere" }), "{reason}");
     }
     stack.stop().await;

@@ -205,7 +205,7 @@ impl SourceStore for Fake {
         _: bool,
     ) -> Result<There, ObjectError> {
         if self.is_down.load(Ordering::Relaxed) {
-            return Err(ObjectError::Unavailable { reason: "it is down".to_owned(), retry_after_s: 1 });
+            return Err(ObjectError::unavailable("it is down"));
         }
         match key.as_str() {
             "small" if *here == Here::Nothing => {

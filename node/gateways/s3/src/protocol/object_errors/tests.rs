@@ -67,7 +67,7 @@ fn every_object_error_has_its_code_and_status() {
         (ObjectError::ConditionConflict("If-Match"), "ConditionalRequestConflict", 409),
         (ObjectError::NotModified { etag: "a".to_owned(), last_modified_unix_ms: 0 }, "NotModified", 304),
         (ObjectError::Busy("x"), "SlowDown", 503),
-        (ObjectError::Unavailable { reason: "x".to_owned(), retry_after_s: 2 }, "ServiceUnavailable", 503),
+        (ObjectError::unavailable("x"), "ServiceUnavailable", 503),
         (ObjectError::Storage("x".to_owned()), "InternalError", 500),
     ];
     for (failure, code, status) in cases {
@@ -83,7 +83,10 @@ fn unavailable_errors_have_a_retry_after() {
         error.headers().unwrap()[RETRY_AFTER].to_str().unwrap().to_owned()
     };
     assert_eq!(retry_after(ObjectError::Busy("x")), "1");
-    assert_eq!(retry_after(ObjectError::Unavailable { reason: "r".to_owned(), retry_after_s: 7 }), "7");
+    assert_eq!(
+        retry_after(ObjectError::Unavailable { reason: "r".to_owned(), retry_after_s: 7, is_of_request: false }),
+        "7"
+    );
 }
 
 #[test]
