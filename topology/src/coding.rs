@@ -125,10 +125,9 @@ impl Tolerance {
         Self { parity: ratio.parity(), nodes: racks + usize::from(code.same_rack()), racks }
     }
 
-    /// For the segments of `layout` in the datacenter `own`.
-    pub fn of(layout: &Layout, coding: &Coding, own: DatacenterId) -> Self {
-        let replaces_replicas = layout.volume.datacenter() == own && !layout.id.is_shared();
-        Self::new(coding.ratio, if replaces_replicas { coding.code } else { ReplicaCode::NONE })
+    /// For the segments of `layout`. In the datacenter that owns the volume, `wanted` is the code that it should have.
+    pub fn of(layout: &Layout, coding: &Coding, wanted: Option<ReplicaCode>) -> Self {
+        Self::new(coding.ratio, wanted.filter(|_| !layout.id.is_shared()).unwrap_or(ReplicaCode::NONE))
     }
 
     /// Whether `node` must keep its file of a segment that is assigned to another node (old-segments-stay-usable).

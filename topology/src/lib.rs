@@ -22,6 +22,7 @@ mod policy;
 mod recovery;
 mod removal;
 mod repair;
+mod shape;
 mod survival;
 mod tree;
 mod verification;
@@ -52,6 +53,7 @@ pub use repair::{
     MirrorStage, RepairBudget, RepairMirror, RepairNode, RepairStage, RepairState, RepairStep, RepairVolume,
     ReplacedFile, RunningCopy, Standing, plan_repair,
 };
+pub use shape::{auto_code, check_fit, writes_without_any_node};
 pub use survival::Survival;
 pub use tree::{Datacenter, Node, Rack, Tree};
 pub use verification::{FileToVerify, VerifyRound, VerifyStep};

@@ -1,13 +1,15 @@
 //! The repair planner: computes a short list of steps from the state of a datacenter and its replica codes. It does no
 //! I/O.
 //!
-//! The steps replace lost replicas, move data off nodes that are draining or leaving, and balance data across nodes.
+//! The steps replace lost replicas, follow changed codes, move data off nodes that are draining or leaving, and balance
+//! data across nodes.
+//!
 //! The planner does not execute the steps. It does not remember them either, because a committed step is part of the
 //! state that the next plan is computed from.
 //!
 //! Invariants:
-//! - No step reduces the number of complete replicas. A new copy must be complete before it replaces a replica, and a
-//!   file is dropped only when its replacement is complete (`old-mirror-counts`).
+//! - No step reduces the complete replicas below the code. A new copy must be complete before it replaces a replica,
+//!   and a file is dropped only when its replacement is complete (`old-mirror-counts`).
 //! - Without further faults, repeated planning terminates. At that point, every replica code is satisfied, as long as
 //!   the live nodes can satisfy it.
 //! - The same state gives the same plan.
@@ -66,7 +68,10 @@ pub enum RepairStage {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RepairVolume {
     pub volume: VolumeId,
+    /// The code that it should have now. It may have been created with another one.
     pub code: ReplicaCode,
+    /// The replicas may be in any racks.
+    pub ignores_racks: bool,
     pub stage: RepairStage,
     /// The nodes that hold it, the primary first.
     pub replicas: Vec<NodeId>,
@@ -173,9 +178,9 @@ pub enum RepairStep {
     /// Copy a sealed volume to `to`, which then takes the place of `replaces`. `primary` is the volume's primary
     /// afterwards.
     ///
-    /// If `replaces` is `to`, the volume gets one more stub.
+    /// If `replaces` is `to`, the volume gets one more replica or stub.
     Copy { volume: VolumeId, replaces: NodeId, to: NodeId, primary: NodeId },
-    /// Remove a replica that was needed only while the replicas were stubs.
+    /// Remove a replica that the volume no longer needs.
     Remove { volume: VolumeId, node: NodeId, primary: NodeId },
 }
 
@@ -204,6 +209,9 @@ const REPLICAS_TRIED_MAX: usize = 19;
 /// Free space is compared in steps of this size. Smaller differences are noise, because the nodes report at different
 /// times.
 const FREE_BYTES_STEP: u64 = 1 << 30;
+/// A volume gets a further replica only on a node that keeps this share of its bytes free, so that a raised code does
+/// not take the room of clients.
+const SPARE_SHARE: u64 = 8;
 
 struct Planner<'a> {
     state: &'a RepairState,
@@ -295,7 +303,7 @@ impl<'a> Planner<'a> {
     fn is_to_be_vacated(&self, volume: &RepairVolume) -> bool {
         let has_other_place = || {
             let usable = self.state.nodes.iter().filter(|(id, node)| node.free_bytes > 0 && self.takes_copies(**id));
-            self.full_set(volume.code, &[], &usable.map(|(id, _)| *id).collect::<Vec<_>>()).is_some()
+            self.full_set(volume, &[], &usable.map(|(id, _)| *id).collect::<Vec<_>>()).is_some()
         };
         volume.replicas.iter().any(|node| self.is_leaving(*node) || (self.is_draining(*node) && has_other_place()))
     }
@@ -414,7 +422,10 @@ impl<'a> Planner<'a> {
             let Some(to) = goal.iter().find(is_free).copied() else { continue };
             let replaced = volume.replicas.iter().filter(|node| !goal.contains(node));
             let urgency = |node: &&NodeId| (self.is_stranded(volume.volume, **node), self.standing(**node), **node);
-            let Some(replaces) = replaced.max_by_key(urgency).copied().or(volume.stubs.map(|_| to)) else { continue };
+            let replaces = replaced.max_by_key(urgency).copied().unwrap_or(to);
+            if replaces == to && !self.has_spare_room(volume, to, &running, &held) {
+                continue;
+            }
             let has = |node: &&NodeId| **node == to || (**node != replaces && volume.replicas.contains(node));
             let primary = goal.iter().find(has).copied().unwrap_or(to);
             *running.entry(to).or_default() += 1;
@@ -427,6 +438,21 @@ impl<'a> Planner<'a> {
         steps
     }
 
+    /// Whether `node` has room for one more replica of `volume`, beside its `running` transfers.
+    fn has_spare_room(
+        &self,
+        volume: &RepairVolume,
+        node: NodeId,
+        running: &BTreeMap<NodeId, usize>,
+        held: &BTreeMap<NodeId, u64>,
+    ) -> bool {
+        let RepairStage::Sealed { size_bytes } = volume.stage else { return false };
+        let transfers = running.get(&node).map_or(1, |count| *count as u64 + 1);
+        let spare_bytes = (held.get(&node).copied().unwrap_or(0) + size_bytes) / SPARE_SHARE;
+        let free_bytes = self.state.nodes.get(&node).map_or(0, |node| node.free_bytes);
+        volume.stubs.is_some() || free_bytes >= size_bytes * transfers + spare_bytes
+    }
+
     /// The total size of the sealed volumes on each node that accepts new replicas. Running transfers are counted as if
     /// they were complete.
     fn held_bytes(&self) -> BTreeMap<NodeId, u64> {
@@ -436,7 +462,8 @@ impl<'a> Planner<'a> {
             let RepairStage::Sealed { size_bytes } = volume.stage else { continue };
             let copy = self.copies.get(&volume.volume);
             let after = |node: &NodeId| copy.filter(|copy| copy.replaces == *node).map_or(*node, |copy| copy.to);
-            for node in volume.replicas.iter().map(after) {
+            let added = copy.filter(|copy| copy.replaces == copy.to).map(|copy| copy.to);
+            for node in volume.replicas.iter().map(after).chain(added) {
                 held.entry(node).and_modify(|bytes| *bytes += size_bytes);
             }
         }
@@ -564,6 +591,11 @@ impl<'a> Planner<'a> {
         self.state.nodes.get(&node).map(|node| node.rack.as_str())
     }
 
+    /// The rack of a node, as far as it matters for `volume`.
+    fn rack_for(&self, volume: &RepairVolume, node: NodeId) -> Option<&str> {
+        self.rack(node).map(|rack| if volume.ignores_racks { "" } else { rack })
+    }
+
     /// Whether the replicas are in the racks that the replica code requires. The health of their nodes is ignored.
     fn is_met(&self, volume: &RepairVolume) -> bool {
         if let Some(wanted) = volume.stubs {
@@ -571,8 +603,9 @@ impl<'a> Planner<'a> {
             return volume.replicas.len() >= wanted.min(members);
         }
         let (in_home, elsewhere) = wanted(volume.code);
-        let home = volume.replicas.first().and_then(|primary| self.rack(*primary));
-        let others = || volume.replicas.iter().filter_map(|node| self.rack(*node)).filter(|rack| Some(*rack) != home);
+        let rack = |node: &NodeId| self.rack_for(volume, *node);
+        let home = volume.replicas.first().and_then(rack);
+        let others = || volume.replicas.iter().filter_map(rack).filter(|rack| Some(*rack) != home);
         let are_apart =
             others().enumerate().all(|(position, rack)| !others().take(position).any(|other| other == rack));
         are_apart && others().count() == elsewhere && volume.replicas.len() == in_home + elsewhere
@@ -609,7 +642,7 @@ impl<'a> Planner<'a> {
         subsets.sort_by_key(|subset| (Reverse(subset.count_ones()), *subset));
         subsets.into_iter().find_map(|subset| {
             let kept = staying.iter().enumerate().filter(|(position, _)| subset & (1 << position) != 0);
-            self.full_set(volume.code, &kept.map(|(_, node)| *node).collect::<Vec<_>>(), &usable)
+            self.full_set(volume, &kept.map(|(_, node)| *node).collect::<Vec<_>>(), &usable)
         })
     }
 
@@ -625,12 +658,13 @@ impl<'a> Planner<'a> {
 
     /// Adds nodes from `usable` to the replicas in `kept`, until the set satisfies the replica code within this
     /// datacenter. Returns the set with the primary first, or `None` if no such set exists.
-    fn full_set(&self, code: ReplicaCode, kept: &[NodeId], usable: &[NodeId]) -> Option<Vec<NodeId>> {
-        let (in_home, elsewhere) = wanted(code);
+    fn full_set(&self, volume: &RepairVolume, kept: &[NodeId], usable: &[NodeId]) -> Option<Vec<NodeId>> {
+        let (in_home, elsewhere) = wanted(volume.code);
+        let rack = |node: &NodeId| self.rack_for(volume, *node);
         let mut tried = BTreeSet::new();
-        let homes = kept.iter().chain(usable).filter_map(|node| self.rack(*node)).filter(|home| tried.insert(*home));
+        let homes = kept.iter().chain(usable).filter_map(rack).filter(|home| tried.insert(*home));
         homes.into_iter().find_map(|home| {
-            let is_home = |node: &&NodeId| self.rack(**node) == Some(home);
+            let is_home = |node: &&NodeId| rack(node) == Some(home);
             let mut set: Vec<NodeId> = kept.iter().filter(is_home).copied().collect();
             let missing = in_home.checked_sub(set.len())?;
             set.extend(usable.iter().filter(is_home).take(missing));
@@ -639,14 +673,14 @@ impl<'a> Planner<'a> {
             }
             let mut racks = BTreeSet::new();
             for node in kept.iter().filter(|node| !is_home(node)) {
-                if !racks.insert(self.rack(*node)?) {
+                if !racks.insert(rack(node)?) {
                     // Only the primary's rack may hold more than one replica.
                     return None;
                 }
                 set.push(*node);
             }
             for node in usable.iter().filter(|node| !is_home(node)) {
-                if racks.len() < elsewhere && racks.insert(self.rack(*node)?) {
+                if racks.len() < elsewhere && racks.insert(rack(node)?) {
                     set.push(*node);
                 }
             }

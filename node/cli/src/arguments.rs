@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use meridian_server::version;
-use meridian_types::ReplicaCode;
+use meridian_types::CodeChoice;
 use mount::MountArgs;
 
 use crate::arguments::classes::ClassCommand;
@@ -247,10 +247,10 @@ pub struct InitArgs {
     /// Number of partitions of the object index. It cannot be changed later.
     #[arg(long, default_value_t = 16)]
     pub partitions: u16,
-    /// The default replica code. Without this option, every datacenter keeps a copy of every object. A datacenter with
-    /// two or more nodes also keeps a second copy of the objects that were written there.
-    #[arg(long, value_name = "XYZ")]
-    pub replication: Option<ReplicaCode>,
+    /// The default replica code. With `auto`, every datacenter keeps a copy of every object, and the one that takes a
+    /// write keeps two. That follows the cluster when it grows. Three digits stay as they are.
+    #[arg(long, value_name = "XYZ", default_value = "auto")]
+    pub replication: CodeChoice,
     /// The host name or IP address of the nodes. `{node}` and `{datacenter}` are replaced by their names. If HOST is an
     /// IP address, a node listens on that address. If HOST is a host name, the node listens on all interfaces.
     #[arg(long, default_value = "127.0.0.1", value_name = "HOST")]

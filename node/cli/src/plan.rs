@@ -42,6 +42,7 @@ fn covered(parity: usize, segments: usize, nodes: usize) -> String {
 
 fn choices(args: &PlanArgs) -> Vec<Choice> {
     let (sites, nodes, mut choices) = (usize::from(args.sites), usize::from(args.nodes), Vec::new());
+    let auto = meridian_topology::auto_code(sites.saturating_sub(1), vec![""; nodes]);
     let mut counts = vec![sites.min(COPIES_MAX), sites.min(2)];
     counts.dedup();
     for copies in counts {
@@ -58,7 +59,7 @@ fn choices(args: &PlanArgs) -> Vec<Choice> {
                 survives,
             });
         };
-        let (others, local, lost_sites) = ((copies - 1) as f64, nodes.min(2), counted(copies - 1, "site"));
+        let (others, local, lost_sites) = ((copies - 1) as f64, auto.local_copies(), counted(copies - 1, "site"));
         let join = |word: &str, inside: &str| match copies {
             1 => inside.to_owned(),
             _ => format!("{lost_sites}, {word} {inside}"),
@@ -107,6 +108,7 @@ pub fn plan(args: &PlanArgs, json: bool) -> Result<ExitCode> {
     say(rows)?;
     say("\nUntil its volume is coded, an object survives only what the line with its code and without a layout says.")?;
     say("The disks leave 10 % free. Add one for the metadata, and room for the replicas of unconverted volumes.")?;
+    say("The first line is what the default, `auto`, gives.")?;
     say("Choose with `meridian init --replication CODE` and `meridian class set STANDARD --layout LAYOUT`.")?;
     Ok(ExitCode::SUCCESS)
 }

@@ -90,6 +90,7 @@ impl Maintenance {
         let responder = Arc::clone(&disks);
         replication_service
             .serve_disks(move |change, is_whole| Box::pin(Arc::clone(&responder).respond(change, is_whole)));
+        workers.spawn(crate::bucket_codes::BucketCodes::new(local));
         workers.spawn(crate::lost_volumes::LostVolumes(Arc::clone(local)));
         let conversions = Conversions::start(
             replication,

@@ -239,14 +239,18 @@ impl Conversions {
         sums.into_iter().map(|(class, sum)| (self.class_name(class), sum)).collect()
     }
 
+    /// The replica code that a volume should have now, if this datacenter owns it.
+    fn wanted_code(&self, volume: VolumeId) -> Option<meridian_types::ReplicaCode> {
+        self.local.control.volume(volume).map(|record| self.local.control.wanted_code(&record))
+    }
+
     fn class_volumes(&self) -> Vec<ClassVolumes> {
         let mut sums = BTreeMap::<_, (u64, u64)>::new();
         for file in self.volumes.states().into_iter().filter(|file| file.bytes > 0 && !file.mirror) {
             if let Some(record) =
                 self.local.control.volume(file.header.volume).filter(|it| it.primary == self.local.node())
             {
-                let copies =
-                    1 + u64::from(record.code.other_racks() + record.code.same_rack()) + record.mirrors.len() as u64;
+                let copies = (self.local.control.wanted_code(&record).local_copies() + record.mirrors.len()) as u64;
                 let sum = sums.entry((record.code.class(), self.layouts.remote_of(record.id), copies)).or_default();
                 *sum = (sum.0 + 1, sum.1 + file.bytes);
             }

@@ -6,11 +6,13 @@
 //! - `comparison` compares rows and needles with their copies in other datacenters.
 //! - `disks` watches, drains and balances the data disks.
 //! - `layouts` converts volumes to erasure codes and back, and rebuilds segments.
+//! - `bucket_codes` finds the volumes that a changed replica code of a bucket applies to.
 //! - `repair` shows the operator all of this work, and the copying of lost replicas.
 //!
 //! Invariant: replication does not depend on this crate. This crate asks replication what every datacenter has before
 //! it deletes anything (reclaim-after-all-members).
 
+mod bucket_codes;
 mod comparison;
 mod disks;
 mod driver;

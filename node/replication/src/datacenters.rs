@@ -232,6 +232,10 @@ impl Datacenters {
         let next = used.max().unwrap_or(0).checked_add(1).filter(|id| *id != FALL_BACK_DATACENTER);
         let id = next.and_then(|id| DatacenterId::new(id).ok());
         let id = id.ok_or_else(|| taken("all datacenter ids are in use"))?;
+        // Nodes that can't hold the local copies of the default code would never become ready.
+        let code = self.local.control.codes().standard().named().unwrap_or_default();
+        let fits = meridian_topology::check_fit(code, (id, &name), nodes.iter().map(|node| node.rack.as_str()));
+        fits.map_err(|error| refused(format!("the replica code {error}; change --nodes or --racks")))?;
         let (state, changed) = (DatacenterState::Joining, Stamp::new(Timestamp::ZERO, self.local.own()));
         let row = DatacenterRow { id, name, state, nodes, forgotten: None, joined, changed };
         self.change_datacenter(row, None).await?;

@@ -5,6 +5,7 @@
 //! the field and what to change, and the process exits with status 2.
 
 pub mod address;
+mod cluster;
 mod disks;
 mod exposure;
 mod feature_level;
@@ -22,14 +23,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use meridian_events::WebhookConfig;
-use meridian_types::{
-    BucketName, ClusterId, DatacenterId, DatacenterName, FeatureLevel, NodeId, NodeName, ReplicaCode, limits,
-};
+use meridian_types::{BucketName, ClusterId, DatacenterId, DatacenterName, FeatureLevel, NodeId, NodeName, limits};
 use serde::{Deserialize, Serialize};
 
 use crate::config::address::Address;
 use crate::identity::METADATA;
 
+pub use self::cluster::{ClusterSection, must_record_code};
 pub use self::disks::DeclaredDisk;
 
 pub use exposure::{AuditSection, Exposure, MonitoringSection, ProxiesSection, WebsiteSection};
@@ -128,23 +128,6 @@ pub struct NodeFile {
     /// addresses may point to a proxy.
     #[serde(rename = "datacenter")]
     pub datacenters: Vec<DatacenterSection>,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ClusterSection {
-    pub name: String,
-    pub id: String,
-    /// The number of partitions. It is fixed for the life of the cluster, and the same in every datacenter.
-    pub partitions: u16,
-    /// The least number of raft groups for the partitions. Splits reach it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub groups: Option<u16>,
-    /// The default replica code of volumes. It applies to buckets that have no replica code of their own.
-    pub replication: String,
-    /// The id of the administrator's account. A cluster from before this setting has `admin`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub account: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -414,7 +397,7 @@ pub struct NodeConfig {
     pub partitions: u16,
     pub groups_min: u16,
     pub metadata: MetadataSection,
-    pub code: ReplicaCode,
+    pub code: meridian_control::ConfiguredCode,
     pub datacenter: Datacenter,
     pub member: Member,
     pub others: Vec<Datacenter>,
@@ -550,11 +533,6 @@ impl NodeConfig {
                 "use the number the cluster was created with",
             ));
         }
-        let code: ReplicaCode = file
-            .cluster
-            .replication
-            .parse()
-            .map_err(|e| field("cluster.replication", format!("{e}"), "use a code such as 000, 100 or 200"))?;
         if file.timing.lag_warn_ms > file.timing.lag_critical_ms {
             return Err(field(
                 "timing.lag_warn_ms",
@@ -563,17 +541,6 @@ impl NodeConfig {
             ));
         }
         let datacenters = check_datacenters(&file.datacenters)?;
-        if usize::from(code.other_datacenters()) >= datacenters.len() {
-            return Err(field(
-                "cluster.replication",
-                format!(
-                    "{code} needs {} other datacenters; there are {}",
-                    code.other_datacenters(),
-                    datacenters.len() - 1
-                ),
-                "lower its first digit or add datacenters",
-            ));
-        }
         let (datacenter, member) = datacenters
             .iter()
             .find_map(|dc| dc.nodes.iter().find(|n| n.name.as_str() == file.node.name).map(|n| (dc.clone(), n.clone())))
@@ -584,6 +551,7 @@ impl NodeConfig {
                     "add the node to its datacenter",
                 )
             })?;
+        let code = cluster::check_code(&file)?;
         let others = datacenters.into_iter().filter(|dc| dc.id != datacenter.id).collect();
         secrets.gossip_key_bytes()?;
         secrets.cluster_key_sealer()?;

@@ -17,6 +17,7 @@ mod group_plans;
 mod joining;
 mod listeners;
 mod map_changes;
+mod named_code;
 mod old_disk;
 mod preflight;
 mod recovery;

@@ -22,8 +22,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, anyhow, bail};
 use meridian_env::entropy;
-use meridian_topology::{Node, Policy, Tree};
-use meridian_types::{DatacenterId, NodeId, ReplicaCode};
+use meridian_topology::{Policy, auto_code, check_fit, writes_without_any_node};
+use meridian_types::{CodeChoice, DatacenterId, ReplicaCode};
 use serde::{Deserialize, Serialize};
 
 use crate::UsageError;
@@ -48,7 +48,7 @@ pub struct ClusterPlan {
     pub sites: Vec<Site>,
     pub port_base: u16,
     pub partitions: u16,
-    /// `None` selects the default for this number of datacenters, nodes and racks.
+    /// `None` is `auto`.
     pub code: Option<ReplicaCode>,
     /// The host for connections from other datacenters, if it differs from a node's own. `{node}` and `{datacenter}`
     /// are replaced with the names of the node and of its datacenter.
@@ -112,7 +112,7 @@ pub fn read_ready(path: &Path) -> Result<ReadyFile> {
 }
 
 impl ClusterPlan {
-    fn check(&self) -> Result<ReplicaCode> {
+    fn check(&self) -> Result<()> {
         Site::check_all(&self.sites)?;
         self.datacenters(None)?;
         let mut outside = BTreeSet::new();
@@ -121,55 +121,30 @@ impl ClusterPlan {
                 bail!("--wan-address: each node needs a host of its own, such as '{{node}}.example.com'");
             }
         }
-        let code = self.code();
+        let Some(code) = self.code else { return Ok(()) };
         let members: BTreeSet<DatacenterId> =
             (1..=self.sites.len()).map(|id| DatacenterId::new(id as u8)).collect::<Result<_, _>>()?;
         for (site, datacenter) in self.sites.iter().zip(&members) {
-            let tree = tree(site, *datacenter, None)?;
-            let policy = Policy::new(code, 0);
-            let local = policy.select_local(&tree, *datacenter, None).map(drop);
-            local
-                .and_then(|()| policy.select_mirrors(&members, *datacenter, 0).map(drop))
+            let name: meridian_types::DatacenterName = site.name.parse()?;
+            check_fit(code, (*datacenter, &name), racks(site))
+                .and_then(|()| Policy::new(code, 0).select_mirrors(&members, *datacenter, 0).map(drop))
                 .map_err(|error| anyhow!("--replication {error}"))?;
         }
-        Ok(code)
+        Ok(())
     }
 
-    /// The default replica code of the cluster: a copy in every datacenter, and a second copy in the datacenter that
-    /// accepts the write. There is one exception. In a datacenter of three nodes in two racks, one rack has a single
-    /// node. If each rack had to store a copy, the loss of that node would stop all writes. So such a datacenter gets
-    /// the second copy only if it is the only datacenter of the cluster. If the datacenters differ, the smallest
-    /// decides.
+    /// The default replica code of the cluster. If `auto` differs between the datacenters, this is the weakest.
     pub fn code(&self) -> ReplicaCode {
-        self.code.unwrap_or_else(|| {
-            let (datacenters, nodes) = (self.sites.len() as u8, self.nodes_min());
-            let racks = self.sites.iter().map(Site::rack_count).min().unwrap_or(1);
-            let with_second = ReplicaCode::for_shape(datacenters, nodes as u16, racks as u16);
-            let is_safe = datacenters == 1 || nodes < 3 || self.writes_without_any_node(with_second);
-            if is_safe { with_second } else { ReplicaCode::for_shape(datacenters, 1, 1) }
-        })
-    }
-
-    /// The number of nodes in the smallest datacenter.
-    fn nodes_min(&self) -> usize {
-        self.sites.iter().map(|site| site.nodes.len()).min().unwrap_or(1)
-    }
-
-    /// Whether each datacenter accepts writes after the loss of any one of its nodes.
-    fn writes_without_any_node(&self, code: ReplicaCode) -> bool {
-        let Ok(first) = DatacenterId::new(1) else { return false };
-        let is_met = |site, lost| {
-            tree(site, first, Some(lost))
-                .is_ok_and(|tree| Policy::new(code, 0).select_local(&tree, first, None).is_ok())
-        };
-        // With fewer than three nodes, the raft groups lose their majority when one node fails.
-        self.nodes_min() >= 3 && self.sites.iter().all(|site| (0..site.nodes.len()).all(|lost| is_met(site, lost)))
+        let auto = self.sites.iter().map(|site| auto_code(self.sites.len() - 1, racks(site))).min();
+        self.code.or(auto).unwrap_or_default()
     }
 
     /// Describes in one line which losses the cluster survives with its default replica code.
     pub fn survives(&self) -> String {
         let code = self.code();
-        let writes_go_on = self.writes_without_any_node(code);
+        // Under `auto`, any two nodes can take a write.
+        let needed = self.code.unwrap_or_default();
+        let writes_go_on = self.sites.iter().all(|site| writes_without_any_node(needed, &racks(site)));
         let nodes_max = self.sites.iter().map(|site| site.nodes.len()).max().unwrap_or(1);
         let node = match (nodes_max, code.other_racks() + code.same_rack()) {
             (1, _) => None,
@@ -189,7 +164,8 @@ impl ClusterPlan {
             _ => Some("any three datacenters may fail, and the others go on"),
         };
         let all: Vec<&str> = node.into_iter().chain(datacenter).collect();
-        format!("Replica code {code} survives: {}.", all.join("; "))
+        let follows = if self.code.is_none() { " The code is `auto`, so it follows the cluster." } else { "" };
+        format!("Replica code {code} survives: {}.{follows}", all.join("; "))
     }
 
     /// The datacenters, as seen by peers that reach the nodes at `host`, or else at their own hosts.
@@ -226,7 +202,7 @@ impl ClusterPlan {
     /// # Errors
     /// If the plan is invalid, or the directory already holds a cluster.
     pub fn write(&self) -> Result<ReadyFile> {
-        let code = self.check().map_err(|error| UsageError(format!("{error:#}")))?;
+        self.check().map_err(|error| UsageError(format!("{error:#}")))?;
         let directory = &self.directory;
         if directory.join("ready.json").exists() {
             let directory = directory.display();
@@ -243,7 +219,8 @@ impl ClusterPlan {
             id: hex::encode(entropy::secret::<16>()),
             partitions: self.partitions,
             groups: None,
-            replication: code.to_string(),
+            replication: self.code.map_or(CodeChoice::Auto, CodeChoice::Named).to_string(),
+            replication_is_named: self.code.is_some(),
             account: Some(meridian_object::new_account_id()),
         };
         let secrets = Secrets {
@@ -371,16 +348,9 @@ impl ClusterPlan {
     }
 }
 
-/// The racks and nodes of a datacenter, as the tree that is used to choose nodes for copies. The node at the index
-/// `lost`, if given, is marked as not live.
-fn tree(site: &Site, datacenter: DatacenterId, lost: Option<usize>) -> Result<Tree> {
-    let mut tree = Tree::default();
-    tree.add_datacenter(datacenter, site.name.parse()?);
-    for (index, node) in site.nodes.iter().enumerate() {
-        let state = Node { live: lost != Some(index), free_bytes: 0 };
-        tree.add_node(datacenter, &node.rack, NodeId(index as u32 + 1), state)?;
-    }
-    Ok(tree)
+/// The rack of each node.
+fn racks(site: &Site) -> Vec<&str> {
+    site.nodes.iter().map(|node| node.rack.as_str()).collect()
 }
 
 /// Writes a certificate for the client ports into the node directory `home`. The certificate is valid for the host

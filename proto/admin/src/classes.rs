@@ -9,8 +9,11 @@ use utoipa::ToSchema;
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct ClassInfo {
     pub name: String,
-    /// `None`: the code of the bucket.
+    /// Three digits, or `auto`. `None`: the code of the bucket.
     pub replication: Option<String>,
+    /// The digits that `replication` now stands for in this datacenter.
+    #[serde(default)]
+    pub present_code: Option<String>,
     /// The only datacenters that store its bytes. `None`: any.
     pub datacenters: Option<Vec<String>>,
     pub disk_type: Option<String>,

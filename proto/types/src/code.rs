@@ -20,6 +20,32 @@ pub struct ReplicaCode {
     class: Option<ClassId>,
 }
 
+/// What an operator sets as a replica code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CodeChoice {
+    /// The code follows the datacenters, racks and nodes that exist.
+    Auto,
+    Named(ReplicaCode),
+}
+
+/// The replica code of new bytes. Those with the default code have volumes of their own, which change with it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WriteCode {
+    pub code: ReplicaCode,
+    /// False if a bucket or a request has named the code, and not a class or the cluster.
+    pub is_default: bool,
+}
+
+impl WriteCode {
+    pub const fn named(code: ReplicaCode) -> Self {
+        Self { code, is_default: false }
+    }
+
+    pub const fn other_datacenters(self) -> u8 {
+        self.code.other_datacenters
+    }
+}
+
 /// Identifies a storage class other than the standard one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ClassId(pub NonZeroU32);
@@ -39,6 +65,13 @@ pub struct ParseCodeError(String);
 impl ReplicaCode {
     /// One copy.
     pub const NONE: ReplicaCode = ReplicaCode { other_datacenters: 0, other_racks: 0, same_rack: 0, class: None };
+
+    /// Two copies, on two nodes of one rack.
+    pub const TWO_NODES: ReplicaCode = ReplicaCode { same_rack: 1, ..Self::NONE };
+    /// Two copies, in two racks.
+    pub const TWO_RACKS: ReplicaCode = ReplicaCode { other_racks: 1, ..Self::NONE };
+    /// The greatest digit.
+    pub const DIGIT_MAX: u8 = 9;
 
     /// x: copies in other datacenters (mirrors), one per datacenter.
     pub const fn other_datacenters(self) -> u8 {
@@ -93,15 +126,57 @@ impl ReplicaCode {
         self.other_datacenters + self.other_racks + self.same_rack + 1
     }
 
-    /// The default code of a cluster with this many datacenters, each with this many nodes and racks. Every datacenter
-    /// keeps a copy. If there is a second node, the owning datacenter keeps a second copy, in another rack if possible.
-    pub fn for_shape(datacenters: u8, nodes: u16, racks: u16) -> Self {
+    /// The replicas in the owning datacenter: y + z + 1.
+    pub const fn local_copies(self) -> usize {
+        1 + self.other_racks as usize + self.same_rack as usize
+    }
+
+    /// Only y and z.
+    pub const fn local(self) -> Self {
+        Self { other_datacenters: 0, class: None, ..self }
+    }
+
+    /// The weakest code that survives every loss that this one or `other` survives. It has the class of this one.
+    pub fn at_least(self, other: Self) -> Self {
+        let other_racks = self.other_racks.max(other.other_racks);
+        let further_nodes = (self.other_racks + self.same_rack).max(other.other_racks + other.same_rack);
         Self {
-            other_datacenters: datacenters.saturating_sub(1).min(9),
-            other_racks: u8::from(racks > 1),
-            same_rack: u8::from(nodes > 1 && racks == 1),
-            class: None,
+            other_datacenters: self.other_datacenters.max(other.other_datacenters),
+            other_racks,
+            same_rack: further_nodes - other_racks,
+            class: self.class,
         }
+    }
+
+    /// The code with so many replicas in one rack, or with as many as it can have.
+    pub fn with_local_copies(self, copies: usize) -> Self {
+        Self { other_racks: 0, same_rack: copies.saturating_sub(1).min(Self::DIGIT_MAX.into()) as u8, ..self }
+    }
+}
+
+impl CodeChoice {
+    pub const fn named(self) -> Option<ReplicaCode> {
+        match self {
+            Self::Auto => None,
+            Self::Named(code) => Some(code),
+        }
+    }
+}
+
+impl fmt::Display for CodeChoice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Auto => f.write_str("auto"),
+            Self::Named(code) => write!(f, "{code}"),
+        }
+    }
+}
+
+impl FromStr for CodeChoice {
+    type Err = ParseCodeError;
+
+    fn from_str(text: &str) -> Result<Self, ParseCodeError> {
+        if text == "auto" { Ok(Self::Auto) } else { text.parse().map(Self::Named) }
     }
 }
 
@@ -156,14 +231,18 @@ mod tests {
     }
 
     #[test]
+    fn a_code_that_is_at_least_another_has_the_racks_nodes_and_datacenters_of_both() {
+        let code = |text: &str| text.parse::<ReplicaCode>().unwrap();
+        for (one, other, both) in [("001", "010", "010"), ("002", "110", "111"), ("200", "001", "201")] {
+            assert_eq!((code(one).at_least(code(other)), code(other).at_least(code(one))), (code(both), code(both)));
+        }
+    }
+
+    #[test]
     fn replica_codes_parse_and_count_copies() {
         let code: ReplicaCode = "110".parse().unwrap();
         assert_eq!((code.other_datacenters(), code.other_racks(), code.same_rack(), code.copies()), (1, 1, 0, 3));
         assert_eq!(code.to_string(), "110");
-        let shapes = [(1, 1, 1, "000"), (3, 1, 1, "200"), (1, 3, 1, "001"), (3, 3, 1, "201"), (3, 4, 2, "210")];
-        for (datacenters, nodes, racks, code) in shapes {
-            assert_eq!(ReplicaCode::for_shape(datacenters, nodes, racks).to_string(), code);
-        }
         for text in ["", "1", "0000", "0x0", "-10", "１10"] {
             assert!(text.parse::<ReplicaCode>().is_err(), "{text:?} parsed");
         }

@@ -22,7 +22,7 @@ mod stamp;
 mod trace_context;
 
 pub use causal_token::{CausalToken, CausalTokenError};
-pub use code::{ClassId, ParseCodeError, ReplicaCode};
+pub use code::{ClassId, CodeChoice, ParseCodeError, ReplicaCode, WriteCode};
 pub use feature_level::{FORMAT_NUMBER, FeatureLevel, NotInForce};
 pub use fid::{Fid, ParseFidError};
 pub use human_format::{short_bytes, short_count, short_duration};

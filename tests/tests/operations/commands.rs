@@ -28,7 +28,7 @@ fn configuration_errors_are_one_line_with_the_field_and_exit_status_2() -> Resul
     let refusals = [
         (good.replace("[cluster]", "[cluster]\nshards = 3"), "shards"),
         (good.replace("partitions = 16", "partitions = 0"), "cluster.partitions"),
-        (good.replace("replication = \"100\"", "replication = \"900\""), "cluster.replication"),
+        (good.replace("replication = \"auto\"", "replication = \"900\""), "cluster.replication"),
         (good.replace("version = 1", "version = 2"), "version"),
         (good.replacen("name = \"dc-b\"", "name = \"dc-a\"", 1), "is used twice"),
     ];

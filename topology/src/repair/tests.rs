@@ -31,6 +31,7 @@ fn sealed(counter: u32, code: &str, replicas: &[u32]) -> RepairVolume {
     RepairVolume {
         stubs: None,
         has_segments: false,
+        ignores_racks: false,
         volume: volume(counter, 1),
         code: code.parse().unwrap(),
         stage: RepairStage::Sealed { size_bytes: SIZE },
@@ -368,4 +369,23 @@ proptest! {
             prop_assert!(stays || is_stuck, "{mirror:?}");
         }
     }
+}
+
+#[test]
+fn a_changed_code_adds_and_removes_replicas() {
+    let steps = |racks: &[&str], volume: RepairVolume, free_bytes| {
+        let mut state = RepairState { volumes: vec![volume], ..live(racks) };
+        state.nodes.values_mut().for_each(|node| node.free_bytes = free_bytes);
+        plan_repair(&state, RepairBudget::of_disks(1))
+    };
+    let (id, [first, second]) = (volume(1, 1), [1, 2].map(NodeId));
+    let added = [RepairStep::Copy { volume: id, replaces: second, to: second, primary: first }];
+    assert_eq!(steps(&["a", "a"], sealed(1, "001", &[1]), 10 * SIZE), added);
+    assert_eq!(steps(&["a", "a"], sealed(1, "001", &[1]), SIZE), [], "no room would be left for clients");
+    let removed = [RepairStep::Remove { volume: id, node: second, primary: first }];
+    assert_eq!(steps(&["a", "a"], sealed(1, "000", &[1, 2]), 10 * SIZE), removed);
+
+    let in_any_racks = |replicas| RepairVolume { ignores_racks: true, ..sealed(1, "001", replicas) };
+    assert_eq!(steps(&["a", "b", "b"], in_any_racks(&[1]), 10 * SIZE), added);
+    assert_eq!(steps(&["a", "b", "b"], in_any_racks(&[1, 2]), 10 * SIZE), []);
 }

@@ -1,7 +1,7 @@
 //! The commands for storage classes. `commands/classes.rs` implements them.
 
 use clap::{Args, Subcommand};
-use meridian_types::ReplicaCode;
+use meridian_types::CodeChoice;
 
 #[derive(Debug, Subcommand)]
 pub enum ClassCommand {
@@ -22,10 +22,10 @@ pub enum ClassCommand {
 pub struct ClassArgs {
     /// Up to 32 letters, digits, `-` and `_`. Some clients accept only the names of S3, such as STANDARD_IA.
     pub name: String,
-    /// The replica code, such as 110. Later, only its first digit can be raised, which also applies to the existing
-    /// data. Default: the code of the bucket. For STANDARD, it is the code of the buckets that have none.
+    /// The replica code, such as 110, or `auto`. A change also applies to the existing data, and can't lower the first
+    /// digit. Default: the code of the bucket. For STANDARD, it is the code of the buckets that have none.
     #[arg(long, value_name = "XYZ", conflicts_with = "datacenters")]
-    pub replication: Option<ReplicaCode>,
+    pub replication: Option<CodeChoice>,
     /// Store the bytes in each of these datacenters, and in no other. Datacenters can be added later, but not removed.
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub datacenters: Option<Vec<String>>,

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use meridian_types::ReplicaCode;
+use meridian_types::CodeChoice;
 
 use crate::arguments::{EventsCommand, parse_duration, parse_size};
 
@@ -201,7 +201,7 @@ pub enum BucketCommand {
         owner: Option<String>,
         /// The replica code for new objects, such as 110.
         #[arg(long, value_name = "XYZ")]
-        replication: Option<ReplicaCode>,
+        replication: Option<CodeChoice>,
         /// The storage class of objects that name none.
         #[arg(long, value_name = "NAME")]
         class: Option<String>,
@@ -251,9 +251,9 @@ pub enum BucketCommand {
         /// of the old owner passes to the new one. The policy stays as it is.
         #[arg(long, value_name = "USER", group = "change")]
         owner: Option<String>,
-        /// The replica code for new objects, such as 110.
+        /// The replica code, such as 110. Existing objects get further copies, and keep those that they have.
         #[arg(long, value_name = "XYZ", group = "change")]
-        replication: Option<ReplicaCode>,
+        replication: Option<CodeChoice>,
         /// Use the default replica code of the cluster.
         #[arg(long, conflicts_with = "replication", group = "change")]
         default_replication: bool,

@@ -48,7 +48,7 @@ fn rows_of(classes: &[ClassInfo]) -> Table {
         "OCCUPIED IN EACH DC",
     ]);
     for class in classes {
-        let copies = class.datacenters.as_ref().map(|names| names.join(", ")).or(class.replication.clone());
+        let copies = class.datacenters.as_ref().map(|names| names.join(", ")).or_else(|| code_of(class));
         let occupied = class.occupied_bytes.iter().map(|(name, bytes)| format!("{name} {}", short_bytes(*bytes)));
         rows.add_row(vec![
             class.name.clone(),
@@ -64,6 +64,12 @@ fn rows_of(classes: &[ClassInfo]) -> Table {
     rows
 }
 
+fn code_of(class: &ClassInfo) -> Option<String> {
+    let code = class.replication.as_ref()?;
+    let present = class.present_code.as_ref().filter(|present| *present != code);
+    Some(present.map_or_else(|| code.clone(), |present| format!("{code}, now {present}")))
+}
+
 fn consequences(class: &ClassInfo) -> String {
     let mut text: String = class.effects.iter().map(|effect| format!("\n{effect}")).collect();
     if let Some(it) = &class.estimate {
@@ -77,7 +83,7 @@ fn consequences(class: &ClassInfo) -> String {
     if !class.layouts.is_empty() {
         text += "\nUntil its volume is sealed and converted, an object survives only what the replica code does.";
     }
-    let is_local = class.replication.as_ref().is_some_and(|code| code.starts_with('0'));
+    let is_local = class.present_code.as_ref().is_some_and(|code| code.starts_with('0'));
     if is_local || class.datacenters.as_ref().is_some_and(|names| names.len() < 2) {
         text += "\nIts objects do not survive the loss of the datacenter that has written them.";
     }

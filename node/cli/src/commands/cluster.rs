@@ -28,7 +28,7 @@ pub fn init(args: &InitArgs, json: bool) -> Result<ExitCode> {
         sites: sites(args).map_err(|error| UsageError(format!("{error:#}")))?,
         port_base: args.port_base,
         partitions: args.partitions,
-        code: args.replication,
+        code: args.replication.named(),
         wan_address: args.wan_address.clone(),
         public_address: args.public_address.clone(),
         limits: LimitsSection::default(),

@@ -22,7 +22,7 @@ use meridian_index::{CHUNKS_IN_RUN_MAX, ChunkRef};
 use meridian_replicas::OpenWrite;
 use meridian_traces::{Instrument, Parent, Span, Traced};
 use meridian_types::limits::CHUNK_SIZE_MAX;
-use meridian_types::{Fid, NeedleKey, ReplicaCode, Timestamp};
+use meridian_types::{Fid, NeedleKey, Timestamp, WriteCode};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinHandle;
 
@@ -206,7 +206,7 @@ pub fn greatest_stamp(chunks: &[ChunkRef]) -> Timestamp {
 /// Where and how the chunks of a body are stored.
 #[derive(Debug, Clone, Copy)]
 pub struct BodyStorage {
-    pub code: ReplicaCode,
+    pub code: WriteCode,
     /// Whether the body is compressed if its first block shrinks.
     pub compresses: bool,
     pub needs_md5: bool,
@@ -290,7 +290,7 @@ impl Names {
     /// result of `None` means that the append chooses the fid itself. This happens if no fid is reserved and no further
     /// chunk is expected. It also happens if allocating fids fails, in which case the append retries the allocation and
     /// reports any error.
-    pub(crate) async fn take(&mut self, store: &Arc<ChunkStore>, code: ReplicaCode, more: usize) -> Option<Fid> {
+    pub(crate) async fn take(&mut self, store: &Arc<ChunkStore>, code: WriteCode, more: usize) -> Option<Fid> {
         if self.left == 0 && more == 0 {
             return None;
         }
@@ -313,7 +313,7 @@ impl Names {
 /// for the first attempt.
 pub(crate) async fn append_chunk(
     store: Arc<ChunkStore>,
-    code: ReplicaCode,
+    code: WriteCode,
     name: Option<Fid>,
     chunk: NewChunk,
     cipher: Option<(BodyCipher, u32)>,
@@ -324,7 +324,7 @@ pub(crate) async fn append_chunk(
 
 pub(crate) async fn append_encoded(
     store: &ChunkStore,
-    code: ReplicaCode,
+    code: WriteCode,
     mut name: Option<Fid>,
     chunk: &EncodedChunk,
     cipher: Option<(BodyCipher, u32)>,

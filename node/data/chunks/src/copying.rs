@@ -9,7 +9,7 @@ use std::sync::Arc;
 use meridian_boxed::boxed;
 use meridian_index::{ChunkList, ChunkRef, ObjectBody};
 use meridian_types::limits::CHUNK_SIZE_MAX;
-use meridian_types::{Fid, NeedleKey, ReplicaCode};
+use meridian_types::{Fid, NeedleKey, WriteCode};
 
 use crate::bytes_in::{Names, NewChunk, UncommittedChunks, append_chunk};
 use crate::error::ChunkError;
@@ -44,7 +44,7 @@ impl ChunkStore {
     pub async fn copy_chunks(
         self: &Arc<Self>,
         body: &ObjectBody,
-        code: ReplicaCode,
+        code: WriteCode,
     ) -> Result<ChunkList, CopyError<ChunkError>> {
         let (source, mut first_fids) = (body.list(), Vec::new());
         let mut copy = UncommittedChunks::new(self, body.attributes.encryption.is_some());

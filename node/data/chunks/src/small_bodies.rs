@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_index::ChunkRef;
-use meridian_types::ReplicaCode;
+use meridian_types::WriteCode;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::bytes_in::{BodyStorage, EncodedChunk, NewChunk, ProposedChunks, append_encoded};
@@ -31,7 +31,7 @@ impl SmallWrite {
 /// A body that is complete and verified, and is not stored yet.
 pub struct HeldBody {
     store: Arc<ChunkStore>,
-    pub code: ReplicaCode,
+    pub code: WriteCode,
     pub chunk: EncodedChunk,
     /// `None` without `BodyStorage::needs_md5`.
     pub md5: Option<[u8; 16]>,
@@ -82,7 +82,7 @@ impl ChunkStore {
     /// soon.
     pub async fn append_sent(
         self: &Arc<Self>,
-        code: ReplicaCode,
+        code: WriteCode,
         chunk: &EncodedChunk,
     ) -> Option<(ChunkRef, ProposedChunks)> {
         if !self.control.is_primary_for(code) {
@@ -93,7 +93,7 @@ impl ChunkStore {
 
     async fn append_for_proposal(
         self: &Arc<Self>,
-        code: ReplicaCode,
+        code: WriteCode,
         chunk: &EncodedChunk,
     ) -> Result<(ChunkRef, ProposedChunks), ChunkError> {
         let mut proposed = ProposedChunks::new(self, Vec::new());

@@ -1,8 +1,9 @@
 //! The configuration of the control group on one node.
 
 use meridian_raft::GroupMembers;
-use meridian_types::{DatacenterId, DatacenterName, FeatureLevel, NodeId, ReplicaCode};
+use meridian_types::{DatacenterId, DatacenterName, FeatureLevel, NodeId};
 
+use crate::placement::codes::ConfiguredCode;
 use crate::placement::liveness::Liveness;
 use crate::repair::MissingLimits;
 use crate::state::cluster_map::DatacenterMap;
@@ -31,7 +32,7 @@ pub struct ControlConfig {
     /// The other datacenters of the cluster at startup, in any order. `Control::set_datacenters` changes the list.
     pub mirrors_to: Vec<DatacenterId>,
     /// The cluster's default replica code. Volumes with this code are created when the node starts.
-    pub code: ReplicaCode,
+    pub code: ConfiguredCode,
     /// Set if this datacenter's disks were lost or restored from an older copy (rollback-detected).
     pub renewal: Option<Renewal>,
     pub missing: MissingLimits,

@@ -5,6 +5,7 @@
 //! counter (the number of starts) must exceed all earlier ones. This check reveals a disk that was restored from an
 //! older copy (rollback-detected). The background tasks end at `shutdown`, or when the last handle is dropped.
 
+mod codes;
 mod health;
 mod layouts;
 pub(crate) mod membership;
@@ -91,12 +92,13 @@ impl Control {
             (datacenter, name.clone()),
             node,
             config.code,
+            config.first_map.iter().flat_map(|map| map.nodes.clone()).collect(),
             members,
             config.liveness.clone(),
             replicas.clone(),
         );
         let (placement, wake, workers) = (Arc::new(placement), Arc::new(Notify::new()), workers.group());
-        let writable = Writable::new(placement.clone(), config.code, proposing.clone(), replicas.clone(), wake.clone());
+        let writable = Writable::new(placement.clone(), proposing.clone(), replicas.clone(), wake.clone());
         let inner = Inner {
             writable: Arc::new(writable),
             keys: Arc::new(NeedleKeys::new(proposing.clone(), wake.clone())),
@@ -164,7 +166,7 @@ impl Control {
 
     /// Whether the node is ready: the group has a leader, and a volume of the default code accepts appends.
     pub fn ready(&self) -> bool {
-        let first = self.inner.writable.first(self.default_code());
+        let first = self.inner.writable.first(self.codes().for_write(None, None));
         self.inner.proposing.is_led() && first.is_some_and(|volume| self.inner.writable.has_room(volume))
     }
 

@@ -30,13 +30,16 @@ pub use control::recovery::Repairs;
 pub use control::recovery::{RepairView, SpaceView};
 pub use control::volumes::KEYS_IN_ROW_MAX;
 pub use placement::PLACEMENT_FREE_BYTES_MIN;
+pub use placement::codes::{Codes, ConfiguredCode, WantedCopies};
 pub use placement::datacenters::{KnownDatacenters, MirrorPlan};
 pub use placement::liveness::Liveness;
 pub use repair::MissingLimits;
 pub use repair::round::RepairRound;
 pub use state::changes::RegistryCursor;
 pub use state::cluster_map::{DatacenterMap, MapNode, NodeAddresses, NodeState, cluster_maps};
-pub use state::command::{Command, KEYS_IN_LEASE_MAX, MIRRORS_IN_COMMAND_MAX, MirrorSet, Refusal, Response};
+pub use state::command::{
+    Command, KEYS_IN_LEASE_MAX, MIRRORS_IN_COMMAND_MAX, MirrorSet, RaisedCode, Refusal, Response,
+};
 pub use state::dropped_volumes::EmptyVolume;
 pub use state::error::ControlError;
 pub use state::expiring_volumes::{TTL_MS_MAX, TTLS_MAX, VolumeExpiry};

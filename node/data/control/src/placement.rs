@@ -7,6 +7,7 @@
 //! Invariants: a node gets no new volume if it is missing from gossip, is draining, recently failed an append, or has a
 //! nearly full disk; the local node always counts as live.
 
+pub(crate) mod codes;
 pub(crate) mod datacenters;
 pub(crate) mod liveness;
 
@@ -17,14 +18,16 @@ use std::time::Duration;
 use self::datacenters::MirrorPlan;
 use meridian_index::ClassList;
 use meridian_replicas::Replicas;
-use meridian_topology::{LocalSet, Node, PlacementError, Policy, Tree};
-use meridian_types::{DatacenterId, DatacenterName, NodeId, ReplicaCode};
+use meridian_topology::{LocalSet, Node, PlacementError, Policy, Tree, check_fit};
+use meridian_types::{DatacenterId, DatacenterName, NodeId, ReplicaCode, WriteCode};
 use meridian_volume::DISK_RESERVE_BYTES;
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 
+use self::codes::{Codes, ConfiguredCode, Shape};
 use self::datacenters::KnownDatacenters;
 use self::liveness::Liveness;
+use crate::state::cluster_map::MapNode;
 use crate::state::records::{VolumeRecord, VolumeState};
 use crate::state::registry::Registry;
 
@@ -40,15 +43,17 @@ const FREE_BYTES_STEP: u64 = 256 << 20;
 /// score is this constant minus its number of replicas. One `FREE_BYTES_STEP` outweighs the highest score.
 const REPLICAS_COUNTED_MAX: u64 = 1 << 20;
 
-/// Returns the storage classes that this node knows.
-pub(crate) type ClassSource = Box<dyn Fn() -> Arc<ClassList> + Send + Sync>;
+/// Returns the storage classes that this node knows, or `None` if they can't be read.
+pub(crate) type ClassSource = Box<dyn Fn() -> Option<Arc<ClassList>> + Send + Sync>;
 
 /// This node's view of the datacenter for placement.
 pub(crate) struct PlacementView {
     datacenter: (DatacenterId, DatacenterName),
     node: NodeId,
     /// The replica code in the configuration.
-    configured: ReplicaCode,
+    configured: ConfiguredCode,
+    /// The nodes of this datacenter until it has a cluster map.
+    first_nodes: Vec<MapNode>,
     liveness: Liveness,
     /// Knows which nodes did not respond recently.
     replicas: Replicas,
@@ -63,7 +68,8 @@ impl PlacementView {
     pub(crate) fn new(
         datacenter: (DatacenterId, DatacenterName),
         node: NodeId,
-        configured: ReplicaCode,
+        configured: ConfiguredCode,
+        first_nodes: Vec<MapNode>,
         members: BTreeSet<DatacenterId>,
         liveness: Liveness,
         replicas: Replicas,
@@ -71,7 +77,7 @@ impl PlacementView {
         let known = KnownDatacenters { all: members.clone(), members, ..KnownDatacenters::default() };
         let datacenters = RwLock::new(Arc::new(known));
         let (suspects, classes, away) = Default::default();
-        Self { datacenter, node, configured, liveness, replicas, suspects, datacenters, classes, away }
+        Self { datacenter, node, configured, first_nodes, liveness, replicas, suspects, datacenters, classes, away }
     }
 
     pub(crate) fn datacenter(&self) -> DatacenterId {
@@ -99,7 +105,7 @@ impl PlacementView {
 
     /// `None` while the node starts.
     pub(crate) fn classes(&self) -> Option<Arc<ClassList>> {
-        self.classes.get().map(|read| read())
+        self.classes.get().and_then(|read| read())
     }
 
     pub(crate) fn datacenters(&self) -> Arc<KnownDatacenters> {
@@ -110,31 +116,29 @@ impl PlacementView {
         *self.datacenters.write() = Arc::new(known);
     }
 
-    /// The number of mirrors that the class of `code` has by default, and whether a further datacenter would raise it.
-    pub(crate) fn default_mirrors(&self, code: ReplicaCode) -> (u8, bool) {
-        let classes = self.classes().unwrap_or_default();
-        let of_class = |code| classes.of(code).and_then(|row| row.settings.code).map(ReplicaCode::other_datacenters);
-        if let Some(mirrors) = of_class(code).filter(|_| code.class().is_some()) {
-            return (mirrors, false);
-        }
-        let (mirrors, grows) =
-            self.datacenters().default_mirrors(self.datacenter(), self.configured.other_datacenters());
-        (mirrors.max(of_class(ReplicaCode::NONE).unwrap_or(0)), grows)
+    /// What decides the replica codes now.
+    pub(crate) fn codes(&self, registry: &Registry) -> Codes {
+        let nodes = registry.maps.get(&self.datacenter()).map_or(&self.first_nodes, |map| &map.nodes);
+        self.codes_for(registry, nodes)
     }
 
-    /// The code of the buckets that have none of their own.
-    pub(crate) fn default_code(&self) -> ReplicaCode {
-        self.configured.with_other_datacenters(self.default_mirrors(ReplicaCode::NONE).0)
+    fn codes_for(&self, registry: &Registry, nodes: &[MapNode]) -> Codes {
+        let known = self.datacenters();
+        let keepers = known.keepers(self.datacenter());
+        let shape = Shape { keepers, founders: known.initial_count, nodes, level: registry.feature_level };
+        Codes::new(self.configured, self.classes(), shape)
     }
 
     /// The mirrors that a volume should have. `None` while its class is not known here.
-    pub(crate) fn mirror_plan(&self, record: &VolumeRecord, has_replica: bool) -> Option<MirrorPlan> {
-        Some(self.datacenters_of(record.code)?.plan(
-            self.datacenter(),
-            record,
-            self.default_mirrors(record.code),
-            has_replica,
-        ))
+    pub(crate) fn mirror_plan(
+        &self,
+        registry: &Registry,
+        record: &VolumeRecord,
+        has_replica: bool,
+    ) -> Option<MirrorPlan> {
+        // Each status report asks for every volume, and the mirrors do not depend on the nodes.
+        let wanted = self.codes_for(registry, &[]).mirrors(record);
+        Some(self.datacenters_of(record.code)?.plan(self.datacenter(), record, wanted, has_replica))
     }
 
     pub(crate) fn attach_classes(&self, classes: ClassSource) {
@@ -206,7 +210,7 @@ impl PlacementView {
     ///
     /// # Errors
     /// `PlacementError` says what is missing to meet the code.
-    pub(crate) fn select(&self, registry: &Registry, code: ReplicaCode) -> Result<LocalSet, PlacementError> {
+    pub(crate) fn select(&self, registry: &Registry, code: WriteCode) -> Result<LocalSet, PlacementError> {
         let is_usable = |node| self.has_room(node) && self.is_usable(node);
         // Try without slow nodes first, but use a slow node if the code can't be met otherwise.
         let with_quick = self.select_of(registry, code, |node| is_usable(node) && !self.replicas.is_slow(node));
@@ -214,7 +218,7 @@ impl PlacementView {
     }
 
     /// Whether `select` fails, and would succeed if the nodes had room.
-    pub(crate) fn is_too_full(&self, registry: &Registry, code: ReplicaCode) -> bool {
+    pub(crate) fn is_too_full(&self, registry: &Registry, code: WriteCode) -> bool {
         self.select(registry, code).is_err()
             && self.select_of(registry, code, |node| self.is_live(node)).is_ok()
             && registry.nodes.iter().any(|node| !self.has_room(node.id))
@@ -223,15 +227,16 @@ impl PlacementView {
     fn select_of(
         &self,
         registry: &Registry,
-        code: ReplicaCode,
+        code: WriteCode,
         is_usable: impl Fn(NodeId) -> bool,
     ) -> Result<LocalSet, PlacementError> {
-        let (tree, policy) = (self.tree(registry, is_usable)?, Policy::new(code, 0));
+        let (tree, policy) = (self.tree(registry, code, is_usable)?, Policy::new(code.code, 0));
         let around_this = policy.select_local(&tree, self.datacenter.0, Some(self.node));
         around_this.or_else(|_| policy.select_local(&tree, self.datacenter.0, None))
     }
 
-    /// Selects the replicas of many volumes at once. The usable nodes take turns as the primary.
+    /// Selects the replicas of many volumes at once, from the codes in their files. The usable nodes take turns as the
+    /// primary. Under `auto`, the datacenter may have had another shape when a file was written.
     ///
     /// # Errors
     /// `PlacementError` says what is missing for the first code that can't be met.
@@ -242,17 +247,22 @@ impl PlacementView {
     ) -> Result<Vec<LocalSet>, PlacementError> {
         let nodes = registry.nodes.iter().map(|node| node.id);
         let usable: Vec<NodeId> = nodes.filter(|node| self.has_room(*node) && self.is_usable(*node)).collect();
-        let tree = self.tree(registry, |node| usable.contains(&node))?;
+        let present = self.codes(registry);
+        let default = present.for_write(None, None);
+        let tree_for = |code| self.tree(registry, code, |node| usable.contains(&node));
+        let (tree, default_tree) = (tree_for(WriteCode::named(default.code))?, tree_for(default)?);
         let select = |(index, code): (usize, &ReplicaCode)| {
-            let (policy, around) = (Policy::new(*code, 0), usable.get(index % usable.len().max(1)).copied());
-            let around_it = policy.select_local(&tree, self.datacenter.0, around);
-            around_it.or_else(|_| policy.select_local(&tree, self.datacenter.0, None))
+            let is_auto = present.standard().named().is_none() && code.local_copies() == 2;
+            let (tree, code) = if is_auto { (&default_tree, default.code) } else { (&tree, *code) };
+            let (policy, around) = (Policy::new(code, 0), usable.get(index % usable.len().max(1)).copied());
+            let around_it = policy.select_local(tree, self.datacenter.0, around);
+            around_it.or_else(|_| policy.select_local(tree, self.datacenter.0, None))
         };
         codes.iter().enumerate().map(select).collect()
     }
 
     /// Whether a volume of `code` could be placed now without `node` and without any slow node.
-    pub(crate) fn can_do_without(&self, registry: &Registry, code: ReplicaCode, node: NodeId) -> bool {
+    pub(crate) fn can_do_without(&self, registry: &Registry, code: WriteCode, node: NodeId) -> bool {
         let is_usable =
             |other| other != node && self.has_room(other) && self.is_usable(other) && !self.replicas.is_slow(other);
         self.select_of(registry, code, is_usable).is_ok()
@@ -266,24 +276,25 @@ impl PlacementView {
     pub(crate) fn check(&self, registry: &Registry, code: ReplicaCode) -> Result<(), PlacementError> {
         let policy = Policy::new(self.datacenters().possible(code), 0);
         policy.select_mirrors(&self.datacenters().members, self.datacenter.0, 0)?;
-        let mut tree = Tree::default();
-        tree.add_datacenter(self.datacenter.0, self.datacenter.1.clone());
-        for node in &registry.nodes {
-            tree.add_node(self.datacenter.0, &node.info.rack, node.id, Node { live: true, free_bytes: 0 })?;
-        }
-        policy.select_local(&tree, self.datacenter.0, None).map(drop)
+        let racks = registry.nodes.iter().map(|node| node.info.rack.as_str());
+        check_fit(code, (self.datacenter.0, &self.datacenter.1), racks)
     }
 
     /// Whether the code could be met if all nodes were usable, except for those that are draining.
-    pub(crate) fn could_meet(&self, registry: &Registry, code: ReplicaCode) -> bool {
-        let tree = self.tree(registry, |_| true);
-        tree.and_then(|tree| Policy::new(code, 0).select_local(&tree, self.datacenter.0, None)).is_ok()
+    pub(crate) fn could_meet(&self, registry: &Registry, code: WriteCode) -> bool {
+        self.select_of(registry, code, |_| true).is_ok()
     }
 
     /// Builds the tree that placement selects nodes from. A node's free space is divided among the volumes that are
     /// still growing on that node. This spreads the open volumes over different nodes. On a tie, the node with fewer
     /// replicas counts as emptier.
-    fn tree(&self, registry: &Registry, is_usable: impl Fn(NodeId) -> bool) -> Result<Tree, PlacementError> {
+    fn tree(
+        &self,
+        registry: &Registry,
+        code: WriteCode,
+        is_usable: impl Fn(NodeId) -> bool,
+    ) -> Result<Tree, PlacementError> {
+        let ignores_racks = self.codes(registry).ignores_racks(code);
         let (mut held, mut growing) = (BTreeMap::<NodeId, u64>::new(), BTreeMap::<NodeId, u64>::new());
         for record in &registry.volumes {
             for node in record.replicas() {
@@ -302,7 +313,8 @@ impl PlacementView {
             let few = REPLICAS_COUNTED_MAX - count(&held).min(REPLICAS_COUNTED_MAX);
             let free_bytes = free_steps / (1 + count(&growing)) * (REPLICAS_COUNTED_MAX + 1) + few;
             let live = !node.draining && is_usable(node.id);
-            tree.add_node(self.datacenter.0, &node.info.rack, node.id, Node { live, free_bytes })?;
+            let rack = if ignores_racks { "" } else { node.info.rack.as_str() };
+            tree.add_node(self.datacenter.0, rack, node.id, Node { live, free_bytes })?;
         }
         Ok(tree)
     }

@@ -13,7 +13,7 @@ pub(crate) mod missing_nodes;
 pub(crate) mod round;
 pub(crate) mod segments;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +26,7 @@ use tokio::time::Instant;
 
 use self::idle::{IdlePlan, SMALL_REGISTRY_MAX};
 use self::missing_nodes::MissingNodes;
+use crate::placement::codes::{Codes, WantedCopies};
 use crate::placement::{PLACEMENT_FREE_BYTES_MIN, PlacementView};
 use crate::proposing::Proposing;
 use crate::state::cluster_map::NodeState;
@@ -114,6 +115,7 @@ impl RepairPlanner {
         }
         let mut dropped: BTreeMap<NodeId, Vec<VolumeId>> = BTreeMap::new();
         let mut copies = Vec::new();
+        let mut incomplete: BTreeMap<NodeId, BTreeSet<VolumeId>> = BTreeMap::new();
         let is_paused = registry.repair.paused;
         for step in steps {
             match step {
@@ -124,7 +126,17 @@ impl RepairPlanner {
                 RepairStep::Cancel { volume, to } => copies.push(Command::CancelCopy { volume, to }),
                 RepairStep::Copy { .. } | RepairStep::Drop { .. } | RepairStep::Remove { .. } if is_paused => {}
                 RepairStep::Remove { volume, node, primary } => {
-                    layouts.extend(remove_replica(&registry, volume, node, primary))
+                    // The replica may be the source from which one that stays is being completed.
+                    let mut others = registry.volume(volume).into_iter().flat_map(VolumeRecord::replicas);
+                    let is_incomplete = |other: NodeId| {
+                        let files = incomplete
+                            .entry(other)
+                            .or_insert_with(|| BTreeSet::from_iter(self.writable.incomplete_files(other)));
+                        other != node && !registry.lost_nodes.contains(&other) && files.contains(&volume)
+                    };
+                    if !others.any(is_incomplete) {
+                        layouts.extend(remove_replica(&registry, volume, node, primary));
+                    }
                 }
                 RepairStep::Drop { volume, node } => dropped.entry(node).or_default().push(volume),
                 RepairStep::Copy { volume, replaces, to, primary } => {
@@ -155,8 +167,8 @@ impl RepairPlanner {
 
     /// Plans, unless the last plan was empty and still holds.
     async fn next_steps(&mut self, registry: &Arc<Registry>) -> Result<Plan, ControlError> {
-        let (mut state, own) = (self.observe_nodes(registry), self.placement.datacenter());
-        if self.idle.holds(registry, own, &state, Instant::now()) {
+        let (mut state, codes) = (self.observe_nodes(registry), self.placement.codes(registry));
+        if self.idle.holds(registry, &codes, &state, Instant::now()) {
             return Ok((state, Vec::new(), Vec::new()));
         }
         let observed = state.clone();
@@ -168,15 +180,15 @@ impl RepairPlanner {
         state.stranded =
             full.flat_map(|(id, _)| self.writable.incomplete_files(*id).into_iter().map(|it| (it, *id))).collect();
         let planned = if registry.size() <= SMALL_REGISTRY_MAX {
-            plan(registry, own, state)
+            plan(registry, &codes, state)
         } else {
-            let registry = Arc::clone(registry);
-            meridian_env::spawn_blocking(move || plan(&registry, own, state))
+            let (registry, codes) = (Arc::clone(registry), codes.clone());
+            meridian_env::spawn_blocking(move || plan(&registry, &codes, state))
                 .await
                 .map_err(|_| ControlError::Stopped)?
         };
         if planned.1.is_empty() && planned.2.is_empty() {
-            self.idle.found_nothing(registry, observed, Instant::now());
+            self.idle.found_nothing(registry, &codes, observed, Instant::now());
         }
         Ok(planned)
     }
@@ -261,12 +273,12 @@ impl RepairPlanner {
 type Plan = (RepairState, Vec<RepairStep>, Vec<(VolumeId, LayoutChange)>);
 
 /// Adds the volumes and mirrors of `registry` to `state`, and plans their repair.
-fn plan(registry: &Registry, own: DatacenterId, mut state: RepairState) -> Plan {
-    state.volumes = registry.volumes.iter().filter_map(|record| repair_volume(registry, record)).collect();
+fn plan(registry: &Registry, codes: &Codes, mut state: RepairState) -> Plan {
+    state.volumes = registry.volumes.iter().filter_map(|record| repair_volume(registry, codes, record)).collect();
     state.mirrors = repair_mirrors(registry).collect();
     let live = state.nodes.values().filter(|node| node.standing == Standing::Live);
     let steps = plan_repair(&state, RepairBudget::of_disks(live.map(|node| node.disks).sum()));
-    let layouts = segments::plan(registry, own, &state);
+    let layouts = segments::plan(registry, codes, &state);
     (state, steps, layouts)
 }
 
@@ -343,11 +355,19 @@ fn has_caught_up(registry: &Registry, volume: VolumeId, node: NodeId) -> bool {
 
 /// Converts a volume's record for the repair planner. Returns `None` for a dropped (deleted) volume, which has no
 /// copies.
-fn repair_volume(registry: &Registry, record: &VolumeRecord) -> Option<RepairVolume> {
-    let stubs = segments::wanted_stubs(registry, record.id, record.code);
+fn repair_volume(registry: &Registry, codes: &Codes, record: &VolumeRecord) -> Option<RepairVolume> {
+    let wanted = codes.wanted(record);
+    let stubs = segments::wanted_stubs(registry, record.id, wanted.code);
+    let may_have_changed = record.is_default || record.code.class().is_some();
+    let WantedCopies { code, ignores_racks } = match may_have_changed && !codes.is_known(record.code) {
+        // The replicas that it has are replaced if they are lost, and otherwise stay.
+        true => WantedCopies { code: record.code.with_local_copies(record.replicas().count()), ignores_racks: true },
+        false => wanted,
+    };
     Some(RepairVolume {
         volume: record.id,
-        code: record.code,
+        code,
+        ignores_racks,
         stage: match record.state {
             VolumeState::Creating => RepairStage::Creating,
             VolumeState::Open => RepairStage::Open,

@@ -27,7 +27,7 @@ use meridian_boxed::boxed;
 use meridian_env::stop_point;
 use meridian_replicas::{PeerError, Refusal as PeerRefusal, ReplicaError, Replicas};
 use meridian_topology::{FileCensus, Policy};
-use meridian_types::{Epoch, NodeId, Planted, ReplicaCode, VolumeId};
+use meridian_types::{Epoch, NodeId, Planted, VolumeId};
 use meridian_volume::{VOLUME_HEADER_SIZE, VolumeError, VolumeSet, VolumeStatus};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -104,13 +104,11 @@ impl OpenVolumes {
 impl Writable {
     pub(crate) fn new(
         placement: Arc<PlacementView>,
-        code: ReplicaCode,
         proposing: Arc<Proposing>,
         replicas: Replicas,
         wake: Arc<Notify>,
     ) -> Self {
-        let leased = OpenVolumes { open: BTreeMap::from([(code.into(), Vec::new())]), ..OpenVolumes::default() };
-        let (leased, growing) = (Mutex::new(leased), tokio::sync::Mutex::default());
+        let (leased, growing) = (Mutex::default(), tokio::sync::Mutex::default());
         let files = Arc::clone(replicas.volumes());
         Self {
             placement,
@@ -160,7 +158,7 @@ impl Writable {
     fn first_of(&self, class: VolumeClass, is_wanted: impl Fn(VolumeId) -> bool) -> Option<VolumeId> {
         let leased = self.leased.lock();
         let mut open = leased.open.get(&class)?.iter().copied().filter(|volume| is_wanted(*volume));
-        if class.ttl_ms.is_none() && class.code.other_racks() == 0 && class.code.same_rack() == 0 {
+        if class.ttl_ms.is_none() && class.code.code.local_copies() == 1 {
             return open.next();
         }
         let (registry, now) = (self.proposing.registry(), self.proposing.clock().wall());
@@ -211,7 +209,7 @@ impl Writable {
     async fn try_make_first(&self, class: VolumeClass) -> Result<VolumeId, ControlError> {
         self.grow(class, 1).await?;
         let reason = || "the new volume failed immediately".to_owned();
-        self.first(class).ok_or_else(|| ControlError::NoWritableVolume { code: class.code, reason: reason() })
+        self.first(class).ok_or_else(|| ControlError::NoWritableVolume { code: class.code.code, reason: reason() })
     }
 
     /// Takes a volume out of use at once, because it failed or is full. `seal_retired` seals it later. The caller need
@@ -346,18 +344,23 @@ impl Writable {
         }
     }
 
-    /// Retires the open volumes that should have other mirrors, because only a sealed volume can get a filling one.
+    /// Retires the open volumes that should have other copies, because only a sealed volume can get them. Forgets the
+    /// codes that no write gets any more.
     fn retire_outdated(&self) {
         if self.placement.datacenters().leaving.contains(&self.placement.datacenter()) {
             return;
         }
-        let (registry, mut leased) = (self.proposing.registry(), self.leased.lock());
+        let registry = self.proposing.registry();
+        let codes = self.placement.codes(&registry);
         let is_outdated = |volume: &mut VolumeId| {
-            registry
-                .volume(*volume)
-                .is_some_and(|it| self.placement.mirror_plan(it, true).is_some_and(|plan| !plan.is_met_by(it)))
+            registry.volume(*volume).is_some_and(|it| {
+                codes.wanted(it).code.local() != it.code.local()
+                    || self.placement.mirror_plan(&registry, it, true).is_some_and(|plan| !plan.is_met_by(it))
+            })
         };
-        let OpenVolumes { open, retiring, .. } = &mut *leased;
+        let OpenVolumes { open, retiring, .. } = &mut *self.leased.lock();
+        let former = open.extract_if(.., |class, _| codes.renewed(class.code) != class.code);
+        retiring.extend(former.flat_map(|(_, volumes)| volumes));
         for volumes in open.values_mut() {
             retiring.extend(volumes.extract_if(.., is_outdated));
         }
@@ -367,15 +370,18 @@ impl Writable {
     #[boxed]
     pub(crate) async fn grow_all(&self) -> Result<(), ControlError> {
         self.retire_outdated();
+        let registry = self.proposing.registry();
+        let codes = self.placement.codes(&registry);
+        let guessed = codes.for_write(None, None);
+        // A node that starts can only guess the default, and its open volumes know better.
+        let is_standard =
+            |it: &&VolumeRecord| it.is_default && it.code.class().is_none() && it.state == VolumeState::Open;
+        let last = || registry.primaries_of(self.proposing.node()).filter(is_standard).last();
+        let default =
+            if codes.is_known(guessed.code) { guessed } else { last().map_or(guessed, VolumeRecord::write_code) };
+        drop(registry);
         let used: Vec<_> = self.leased.lock().open.keys().copied().filter(|class| class.ttl_ms.is_none()).collect();
-        let default = self.placement.default_code();
-        // After the default has grown, the old one is kept open only if a bucket has used it since.
-        let is_former = |class: &VolumeClass| {
-            class.code != default
-                && class.code.with_other_datacenters(default.other_datacenters()) == default
-                && self.leased.lock().open.get(class).is_none_or(Vec::is_empty)
-        };
-        let classes: BTreeSet<_> = used.into_iter().filter(|class| !is_former(class)).chain([default.into()]).collect();
+        let classes: BTreeSet<_> = used.into_iter().chain([default.into()]).collect();
         let mut failed = None;
         for class in classes {
             failed = self.grow(class, VOLUMES_OPEN_TARGET).await.err().or(failed);
@@ -510,10 +516,10 @@ impl Writable {
 
     /// Registers a new volume of a class. This node becomes its primary if possible.
     async fn register(&self, class: VolumeClass) -> Result<VolumeRecord, ControlError> {
-        let code = class.code;
+        let (code, is_default) = (class.code.code, class.code.is_default);
         let registry = self.proposing.registry();
-        let set = self.placement.select(&registry, code).map_err(|missing| {
-            match self.placement.could_meet(&registry, code) {
+        let set = self.placement.select(&registry, class.code).map_err(|missing| {
+            match self.placement.could_meet(&registry, class.code) {
                 // The code could be met if every node were live, so a retry may succeed.
                 true => {
                     let reason = format!("{missing}{}", self.placement.reported_full(&registry));
@@ -527,7 +533,6 @@ impl Writable {
         let known = self.placement.datacenters_of(code).ok_or_else(unknown)?;
         Policy::new(known.possible(code), 0).select_mirrors(&known.members, owner, 0)?;
         let mirrors = known.choose(owner, &[], &[], code.other_datacenters().into(), registry.state.next_volume);
-        let is_default = code.other_datacenters() >= self.placement.default_mirrors(code).0;
         let command = |created| {
             let (primary, secondaries, mirrors) = (set.primary, set.secondaries.clone(), mirrors.clone());
             Command::CreateVolume { code, primary, secondaries, mirrors, created, ttl_ms: class.ttl_ms, is_default }

@@ -10,7 +10,7 @@ use meridian_control::{
 };
 use meridian_types::{Incarnation, NodeId, PartitionId, RequestId, Timestamp, VolumeId};
 use meridian_volume::{DISK_RESERVE_BYTES, VolumeOptions};
-use stack::{MirrorLength, NODE, Stack, code, datacenter, propose_raw};
+use stack::{MirrorLength, NODE, Stack, code, datacenter, default_code, propose_raw};
 
 fn at(raw: u64) -> Timestamp {
     Timestamp::from_raw(raw)
@@ -28,7 +28,7 @@ async fn a_started_node_has_open_volumes_that_every_member_mirrors() {
         assert_eq!(record.mirrors, [datacenter(2), datacenter(3)]);
         assert!(stack.volumes.state(record.id).is_some());
     }
-    let leased = stack.control.lease_volume(code("200")).await.unwrap();
+    let leased = stack.control.lease_volume(default_code()).await.unwrap();
     let (_, appended) = stack.append(leased).await;
     assert!(appended.stamp > stack.control.volume(leased).unwrap().created, "closed-before-watermark");
     assert_eq!(stack.control.nodes().len(), 1);
@@ -39,7 +39,7 @@ async fn a_started_node_has_open_volumes_that_every_member_mirrors() {
 async fn mirrors_rotate_over_the_other_members() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start(directory.path(), 1).await;
-    stack.control.lease_volume(code("100")).await.unwrap();
+    stack.control.lease_volume(meridian_types::WriteCode::named(code("100"))).await.unwrap();
     stack.until(|control| control.volumes().len() == 2 * VOLUMES_OPEN_TARGET).await;
     let volumes = stack.control.volumes();
     let mirrors: BTreeSet<_> =
@@ -52,11 +52,11 @@ async fn mirrors_rotate_over_the_other_members() {
 async fn an_unsatisfiable_replica_code_is_refused_with_the_reason() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start(directory.path(), 1).await;
-    let error = stack.control.lease_volume(code("110")).await.unwrap_err();
+    let error = stack.control.lease_volume(meridian_types::WriteCode::named(code("110"))).await.unwrap_err();
     assert_eq!(error.to_string(), "110 needs a second rack in dc-a; it has one");
-    let error = stack.control.lease_volume(code("300")).await.unwrap_err();
+    let error = stack.control.lease_volume(meridian_types::WriteCode::named(code("300"))).await.unwrap_err();
     assert_eq!(error.to_string(), "300 needs three copies in other datacenters; the cluster has two");
-    let failed = stack.control.lease_volume(code("200")).await.unwrap();
+    let failed = stack.control.lease_volume(default_code()).await.unwrap();
     stack.control.report_failed(failed).await;
     // The refused replica codes must not block volumes with other codes: the failed volume is still replaced.
     stack.until(|control| control.volumes().len() > VOLUMES_OPEN_TARGET).await;
@@ -69,14 +69,14 @@ async fn keys_and_volume_ids_are_never_issued_twice_across_restarts() {
     let (mut created, mut greatest, mut retired) = (BTreeMap::new(), None, BTreeSet::new());
     for life in 1..=4 {
         let stack = Stack::start(directory.path(), life).await;
-        let volume = stack.control.lease_volume(code("200")).await.unwrap();
+        let volume = stack.control.lease_volume(default_code()).await.unwrap();
         for _ in 0..3 {
             let (fid, _) = stack.append(volume).await;
             assert!(greatest < Some(fid.key), "a key from an earlier run's range was issued again");
             greatest = Some(fid.key);
         }
         stack.control.report_failed(volume).await;
-        let next = stack.control.lease_volume(code("200")).await.unwrap();
+        let next = stack.control.lease_volume(default_code()).await.unwrap();
         assert!(next != volume && !retired.contains(&volume), "a retired volume came back");
         if life % 2 == 0 {
             // Even runs wait until the volume is sealed. Odd runs stop at an arbitrary point during the seal.
@@ -96,10 +96,10 @@ async fn keys_and_volume_ids_are_never_issued_twice_across_restarts() {
 async fn a_failed_volume_is_replaced_at_once_and_sealed_at_its_length() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start(directory.path(), 1).await;
-    let failed = stack.control.lease_volume(code("200")).await.unwrap();
+    let failed = stack.control.lease_volume(default_code()).await.unwrap();
     let (fid, appended) = stack.append(failed).await;
     stack.control.report_failed(failed).await;
-    assert_ne!(stack.control.lease_volume(code("200")).await.unwrap(), failed);
+    assert_ne!(stack.control.lease_volume(default_code()).await.unwrap(), failed);
     stack.until_state(failed, VolumeState::Sealed).await;
     let record = stack.control.volume(failed).unwrap();
     assert_eq!((record.epoch.0, record.sealed_length), (2, Some(appended.end_offset)));
@@ -119,7 +119,7 @@ async fn a_starting_node_seals_no_volume_before_it_can_query_the_mirrors() {
     let mut failed = Vec::new();
     // Maintenance seals in rounds. When the seal of the second volume has begun, the round of the first has ended.
     for _ in 0..2 {
-        let volume = stack.control.lease_volume(code("200")).await.unwrap();
+        let volume = stack.control.lease_volume(default_code()).await.unwrap();
         stack.append(volume).await;
         stack.control.report_failed(volume).await;
         stack.until(|control| control.volume(volume).is_some_and(|record| record.state > VolumeState::Open)).await;
@@ -138,14 +138,14 @@ async fn no_volume_is_created_on_a_full_disk_even_if_the_last_report_showed_free
     stack.disk.set_free(Some(DISK_RESERVE_BYTES - 1));
     assert!(!stack.control.ready());
     for _ in 0..VOLUMES_OPEN_TARGET {
-        let failed = stack.control.lease_volume(code("200")).await.unwrap();
+        let failed = stack.control.lease_volume(default_code()).await.unwrap();
         stack.control.report_failed(failed).await;
     }
-    let refused = stack.control.lease_volume(code("200")).await;
+    let refused = stack.control.lease_volume(default_code()).await;
     assert!(matches!(refused, Err(ControlError::NoWritableVolume { .. })), "{refused:?}");
     assert_eq!(stack.control.volumes().len(), VOLUMES_OPEN_TARGET);
     stack.disk.set_free(None);
-    stack.control.lease_volume(code("200")).await.unwrap();
+    stack.control.lease_volume(default_code()).await.unwrap();
     stack.stop().await;
 }
 
@@ -161,7 +161,7 @@ async fn the_next_volume_is_created_before_the_current_volume_is_full() {
         };
         stack.until(|control| open(control).len() == VOLUMES_OPEN_TARGET).await;
         let ready = open(&stack.control);
-        let volume = stack.control.lease_volume(code("200")).await.unwrap();
+        let volume = stack.control.lease_volume(default_code()).await.unwrap();
         let append = async || {
             let fid = stack.control.next_fid(volume).await.unwrap();
             stack.volumes.append(volume, fid.key, fid.cookie, bytes::Bytes::from_static(&[7; 40])).await
@@ -175,7 +175,7 @@ async fn the_next_volume_is_created_before_the_current_volume_is_full() {
         assert!(refused.take_another(), "{refused}");
         stack.control.report_failed(volume).await;
         // A writer that finds its volume full must continue at once, without a round trip or a file creation.
-        let next = futures::FutureExt::now_or_never(stack.control.lease_volume(code("200")));
+        let next = futures::FutureExt::now_or_never(stack.control.lease_volume(default_code()));
         let next = next.expect("the lease must not wait").unwrap();
         assert!(next != volume && ready.contains(&next), "the next volume was not created in advance");
         filled.insert(volume);
@@ -224,13 +224,13 @@ async fn a_registered_volume_without_a_file_gets_one() {
         mirrors,
         created: at(1),
         ttl_ms: None,
-        is_default: false,
+        is_default: true,
     };
     propose_raw(directory.path(), 1, [create]).await;
     let stack = Stack::start(directory.path(), 2).await;
     let volume = VolumeId::new(1, datacenter(1)).unwrap();
     assert_eq!(stack.control.volume(volume).unwrap().state, VolumeState::Open);
-    assert_eq!(stack.control.lease_volume(code("200")).await.unwrap(), volume, "it must be the volume in use");
+    assert_eq!(stack.control.lease_volume(default_code()).await.unwrap(), volume, "it must be the volume in use");
     stack.append(volume).await;
     assert_eq!(stack.control.volumes().len(), VOLUMES_OPEN_TARGET, "an extra volume was created");
     stack.stop().await;
@@ -247,13 +247,13 @@ async fn a_volume_abandoned_before_file_creation_is_sealed_with_only_a_header() 
         mirrors,
         created: at(1),
         ttl_ms: None,
-        is_default: false,
+        is_default: true,
     };
     let volume = VolumeId::new(1, datacenter(1)).unwrap();
     propose_raw(directory.path(), 1, [create, Command::AbandonVolume { volume }]).await;
     for life in 2..4 {
         let stack = Stack::start(directory.path(), life).await;
-        assert_ne!(stack.control.lease_volume(code("200")).await.unwrap(), volume);
+        assert_ne!(stack.control.lease_volume(default_code()).await.unwrap(), volume);
         let mut changed = stack.volumes.changed();
         let ended = changed.wait_for(|_| stack.volumes.state(volume).is_some_and(|status| status.sealed));
         tokio::time::timeout(stack::TIMEOUT, ended).await.expect("the file was not created and sealed").unwrap();
@@ -275,7 +275,7 @@ async fn the_lost_file_of_an_open_volume_is_never_recreated() {
     for volume in lost {
         stack.until_state(volume, VolumeState::Sealing).await;
         assert!(stack.volumes.state(volume).is_none());
-        assert_ne!(stack.control.lease_volume(code("200")).await.unwrap(), volume);
+        assert_ne!(stack.control.lease_volume(default_code()).await.unwrap(), volume);
     }
     stack.stop().await;
 }
@@ -327,7 +327,7 @@ async fn new_volumes_only_hold_stamps_above_the_closed_timestamp_of_the_registry
     let closed = stack.control.close_registry(stack.clock.wall().plus_ms(100)).await.unwrap();
     assert!(stack.control.registry_closed() >= closed);
     let known: BTreeSet<_> = stack.control.registry().volumes().iter().map(|record| record.id).collect();
-    let later = stack.control.lease_volume(code("000")).await.unwrap();
+    let later = stack.control.lease_volume(meridian_types::WriteCode::named(code("000"))).await.unwrap();
     assert!(!known.contains(&later));
     let (_, appended) = stack.append(later).await;
     let created = stack.control.volume(later).unwrap().created;

@@ -193,7 +193,7 @@ impl Conversions {
             };
             let is_tiered = newest.is_some_and(|layout| layout.remote().is_some());
             let planned = ConvertedVolume {
-                code,
+                code: self.wanted_code(volume).unwrap_or(code),
                 own: self.local.own(),
                 mirrors: own.as_ref().map(staying),
                 rules: rules.filter(|_| stamp.is_some()),
@@ -425,10 +425,7 @@ impl Conversions {
 
     fn place(&self, volume: VolumeId, coding: &Coding, before: Option<&LayoutRecord>) -> Result<Vec<NodeId>, String> {
         let (nodes, ratio) = (self.local.control.segment_nodes(), coding.ratio);
-        let tolerance = Tolerance::new(
-            ratio,
-            if volume.datacenter() == self.local.own() { coding.code } else { ReplicaCode::NONE },
-        );
+        let tolerance = Tolerance::new(ratio, self.wanted_code(volume).unwrap_or(ReplicaCode::NONE));
         let size_bytes = coding.segments.iter().map(|segment| segment.length).max().unwrap_or(0);
         // A full datacenter compacts in place, where each disk has kept room for it (room-before-conversion).
         let present = || {

@@ -75,7 +75,7 @@ impl Conversions {
         let is_complete = (file.sealed || file.mirror) && length.is_none_or(|length| file.committed >= length);
         let is_unchecked = !newest.is_confirmed && !newest.checked.contains(&node);
         // Further stubs of a volume are removed, and get no bytes.
-        let is_kept = position <= usize::from(file.header.code.other_racks() + file.header.code.same_rack());
+        let is_kept = position < self.wanted_code(volume).map_or(1, |code| code.local_copies());
         // The segments of this datacenter may be undecodable, and the owner has the bytes.
         let is_fetched = || {
             let has_owner = self.peers.sources().get(volume.datacenter()).is_some_and(|owner| owner.responds());

@@ -11,6 +11,7 @@ use meridian_workers::WorkError;
 use tokio::time::Instant;
 
 use super::Conversions;
+use crate::bucket_codes::volumes_of_bucket;
 
 /// The result of a search is used for this long, or for `REUSE_FACTOR` times as long as the search took.
 const REUSE_MIN: Duration = Duration::from_secs(60);
@@ -58,17 +59,7 @@ impl Conversions {
             found.extend(self.with_unfinished_writes(volumes).await?);
         }
         for bucket in buckets {
-            for partition in (0..meta.partition_count()).map(PartitionId) {
-                let mut from = None;
-                loop {
-                    let (volumes, next) = meta.query(partition, query::VolumesOfBucket { bucket, from }).await?;
-                    found.extend(volumes);
-                    from = next;
-                    if from.is_none() {
-                        break;
-                    }
-                }
-            }
+            found.extend(volumes_of_bucket(&self.local, bucket).await?);
         }
         let (mut searched, until) =
             (self.searched.lock(), Instant::now() + REUSE_MIN.max(began.elapsed() * REUSE_FACTOR));

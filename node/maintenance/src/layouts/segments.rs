@@ -127,7 +127,7 @@ impl Conversions {
                     missing.push((urgency, name, coding.segments[usize::from(index)].length));
                 }
             }
-            let tolerance = Tolerance::of(&placed.layout, coding, self.local.own());
+            let tolerance = Tolerance::of(&placed.layout, coding, self.wanted_code(volume));
             for &SegmentPlace { index, former: seen, .. } in placed.places.iter().filter(|place| place.node != node) {
                 let name = SegmentName { volume, layout: id, index };
                 let is_needed = || tolerance.needs_old_file(&nodes, &placed.places, index, node);

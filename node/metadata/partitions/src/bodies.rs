@@ -5,6 +5,7 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use meridian_index::{ChunkRef, ObjectOutcome, Outcome};
+use meridian_types::encoding::FieldSince;
 use meridian_types::{ReplicaCode, Stamp};
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +17,9 @@ pub struct SentBody {
     /// The length before compression.
     pub plain_length: u32,
     pub is_compressed: bool,
+    /// The bucket has named the code. Otherwise the body goes into a volume that follows the default.
+    #[serde(with = "FieldSince::<2>")]
+    pub is_named: bool,
 }
 
 /// Call it with whether a row refers to a needle. If it is dropped instead, the search for unused needles decides.

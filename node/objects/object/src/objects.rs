@@ -115,7 +115,7 @@ impl Objects {
     ) -> Self {
         let ObjectsConfig { datacenter, partitions, region, cluster_keys: keys, spool, .. } = config;
         let catalog = meta.clone();
-        control.attach_classes(move || catalog.classes().unwrap_or_default());
+        control.attach_classes(move || catalog.classes().ok());
         let rows = Rows::new(datacenter, region, partitions, meta, clock, remote.clone(), others);
         let chunks = ChunkStore::new(
             config.chunk_budget_bytes,

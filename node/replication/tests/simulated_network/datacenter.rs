@@ -184,7 +184,7 @@ fn control_config(index: usize, node: NodeId, members: BTreeSet<NodeId>) -> Cont
         renewal: None,
         first_map: None,
         mirrors_to: others.map(datacenter).collect::<Vec<DatacenterId>>(),
-        code: everywhere(),
+        code: meridian_control::ConfiguredCode::Named(everywhere()),
         partitions: PARTITIONS,
         liveness: Default::default(),
         missing: meridian_control::MissingLimits::default(),

@@ -25,6 +25,7 @@ fn file() -> NodeFile {
             partitions: 4,
             groups: None,
             replication: "100".into(),
+            replication_is_named: false,
             account: None,
         },
         node: NodeSection {

@@ -70,6 +70,9 @@ pub(super) async fn serve(
     Mover::new(objects.clone(), rules.clone(), Arc::clone(&lifecycle)).start(serving);
     Lifecycle::new(objects.clone(), control, rules, Arc::clone(&lifecycle)).start(serving);
     objects.start_workers(serving);
+    if crate::config::must_record_code(config.code) {
+        serving.spawn(super::named_code::NamedCode { objects: objects.clone(), control: consensus.control.clone() });
+    }
     serving.run("reload the files of client ports", |health| ports.clone().follow(health));
     let events = events(&config, consensus)?;
     events.start_worker(serving);

@@ -12,8 +12,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use meridian_admin_api::{AddedDatacenter, DatacenterEntry, NodeEntry};
-use meridian_topology::{Node, Policy, Tree};
-use meridian_types::{DatacenterId, NodeId, ReplicaCode};
 
 use crate::UsageError;
 use crate::config::address::Address;
@@ -103,20 +101,7 @@ impl ClusterFiles {
                 return Err(refused(format!("{} exists already; choose another name", config.display())));
             }
         }
-        self.check_code(plan, &nodes)?;
         Ok(DatacenterEntry { id: 0, name: plan.name.clone(), nodes, no_copies: false })
-    }
-
-    /// Refuses nodes that can't hold the local copies of the cluster's replica code. They would never become ready.
-    fn check_code(&self, plan: &DatacenterPlan, nodes: &[NodeEntry]) -> Result<()> {
-        let code: ReplicaCode = self.settings.model.cluster.replication.parse()?;
-        let (mut tree, datacenter) = (Tree::default(), DatacenterId::new(1)?);
-        tree.add_datacenter(datacenter, plan.name.parse().map_err(|error| UsageError(format!("{error}")))?);
-        for node in nodes {
-            tree.add_node(datacenter, &node.rack, NodeId(node.id), Node { live: true, free_bytes: 0 })?;
-        }
-        let placed = Policy::new(code, 0).select_local(&tree, datacenter, None).map(drop);
-        Ok(placed.map_err(|error| UsageError(format!("the replica code {error}; change --nodes or --racks")))?)
     }
 
     /// Writes the directories of the new nodes, and adds the datacenter to `ready.json`. Returns the path of each

@@ -143,10 +143,6 @@ impl Site {
     pub(super) fn node_name(&self, index: usize) -> String {
         format!("{}-{}", self.name, index + 1)
     }
-
-    pub(super) fn rack_count(&self) -> usize {
-        self.nodes.iter().map(|node| &node.rack).collect::<BTreeSet<_>>().len()
-    }
 }
 
 #[cfg(test)]

@@ -71,7 +71,7 @@ fn a_written_cluster_loads_and_has_the_documented_ports() {
     let files = node_files(dir.path()).unwrap();
     assert_eq!(files.len(), 3);
     let config = NodeConfig::load(&files[2]).unwrap();
-    assert_eq!((config.datacenter.name.as_str(), config.code.to_string().as_str()), ("dc-c", "200"));
+    assert_eq!((config.datacenter.name.as_str(), config.code), ("dc-c", meridian_control::ConfiguredCode::Auto));
     assert_eq!(config.secrets.access_key, ready.access_key);
     assert!(plan(dir.path()).write().unwrap_err().to_string().contains("already holds"));
 }
@@ -113,14 +113,14 @@ fn a_plan_describes_which_losses_the_cluster_survives() {
         (1, 3, 1, None, "001 survives: any one node of a datacenter may fail, and reads and writes go on."),
         (1, 3, 1, Some("000"), "no node may fail"),
         (1, 2, 1, None, "writes may wait"),
-        (1, 3, 2, None, "writes may wait"), // the second rack has one node
+        (1, 3, 2, Some("010"), "writes may wait"), // the second rack has one node
         (3, 3, 3, None, "210 survives: any one node of a datacenter may fail, and reads and writes go on; any two"),
         (
             3,
             3,
             2,
             None,
-            "200 survives: any one node may fail, and its objects come from elsewhere; any two datacenters",
+            "201 survives: any one node of a datacenter may fail, and reads and writes go on; any two datacenters",
         ),
         (2, 1, 1, None, "100 survives: any one datacenter may fail"),
     ] {
@@ -143,7 +143,7 @@ fn named_datacenters_of_more_than_ten_nodes_get_more_ports() {
     assert_eq!(ready.datacenters[0].nodes[10].s3, "http://127.0.0.1:9100");
     assert_eq!((ready.datacenters[1].region.as_str(), &*ready.datacenters[1].s3), ("fra", "http://127.0.0.1:9200"));
     let config = NodeConfig::load(&node_files(dir.path()).unwrap()[21]).unwrap();
-    assert_eq!((config.member.name.as_str(), config.code.to_string().as_str()), ("fra-11", "101"));
+    assert_eq!((config.member.name.as_str(), config.code), ("fra-11", meridian_control::ConfiguredCode::Auto));
 }
 
 #[test]
@@ -154,7 +154,10 @@ fn listed_hosts_become_datacenters_of_different_sizes_with_a_code_that_all_can_m
     assert_eq!(ready.datacenters[0].nodes[2].s3, "https://c.example:9000");
     let config = NodeConfig::load(&node_files(dir.path()).unwrap()[3]).unwrap();
     assert_eq!((config.member.name.as_str(), &*config.member.grpc.to_string()), ("fra-1", "10.0.0.7:9002"));
-    assert_eq!((config.others[0].nodes[1].rack.as_str(), config.code.to_string().as_str()), ("west", "100"));
+    assert_eq!(
+        (config.others[0].nodes[1].rack.as_str(), config.code),
+        ("west", meridian_control::ConfiguredCode::Auto)
+    );
 }
 
 #[test]
@@ -167,7 +170,7 @@ fn nodes_get_racks_round_robin_and_ports_by_node_number() {
     let files = node_files(dir.path()).unwrap();
     assert_eq!(files.len(), 15);
     let config = NodeConfig::load(&files[9]).unwrap();
-    assert_eq!((config.member.name.as_str(), config.member.id), ("dc-b-5", NodeId(5)));
+    assert_eq!((config.member.name.as_str(), config.member.id), ("dc-b-5", meridian_types::NodeId(5)));
     let racks: Vec<_> = config.datacenter.nodes.iter().map(|node| node.rack.as_str()).collect();
     assert_eq!(racks, ["rack-1", "rack-2", "rack-1", "rack-2", "rack-1"]);
 }

@@ -11,8 +11,8 @@ use meridian_boxed::boxed;
 use meridian_raft::{GroupMembers, MemberChange};
 use meridian_store::GroupId;
 use meridian_topology::{
-    GroupNode, GroupPlan, GroupStanding, Node, PARTITION_REPLICAS_MAX, Policy, Tree, partition_replicas_count,
-    plan_groups, plan_splits,
+    GroupNode, GroupPlan, GroupStanding, PARTITION_REPLICAS_MAX, check_fit, partition_replicas_count, plan_groups,
+    plan_splits,
 };
 use meridian_types::{DatacenterId, LayoutRecord, LayoutRule, NodeId, Planted, ReplicaCode, Scope};
 
@@ -80,30 +80,24 @@ impl Control {
         }
     }
 
-    /// Whether the replica codes of all volumes can still be met if `node` is removed, and another one is perhaps
+    /// Whether all codes that an operator has named can still be met if `node` is removed, and another one is perhaps
     /// added in `successor_rack`.
     ///
     /// # Errors
     /// `Placement` says what is missing.
     pub fn check_without(&self, node: NodeId, successor_rack: Option<&str>) -> Result<(), ControlError> {
         let registry = self.inner.proposing.registry();
-        let (datacenter, name) = (self.inner.config.datacenter, self.inner.config.datacenter_name.clone());
-        let mut tree = Tree::default();
-        tree.add_datacenter(datacenter, name);
+        let (datacenter, name) = (self.inner.config.datacenter, &self.inner.config.datacenter_name);
         let map = registry.maps.get(&datacenter);
         let staying = map
             .into_iter()
             .flat_map(|map| &map.nodes)
             .filter(|other| other.id != node && matches!(other.state, NodeState::Joining | NodeState::Member));
-        for node in staying {
-            let rack = &node.addresses.info.rack;
-            tree.add_node(datacenter, rack, node.id, Node { live: true, free_bytes: 0 })?;
-        }
-        if let Some(rack) = successor_rack {
-            tree.add_node(datacenter, rack, node, Node { live: true, free_bytes: 0 })?;
-        }
-        for code in registry.codes_in_use().into_iter().chain([self.inner.config.code]) {
-            Policy::new(code, 0).select_local(&tree, datacenter, None)?;
+        let racks: Vec<&str> = staying.map(|node| node.addresses.info.rack.as_str()).chain(successor_rack).collect();
+        let codes = self.codes();
+        let standard = codes.standard().named().unwrap_or_default();
+        for code in registry.codes_in_use(|record| codes.named_part(record)).into_iter().chain([standard]) {
+            check_fit(code, (datacenter, name), racks.iter().copied())?;
         }
         Ok(())
     }
@@ -255,10 +249,14 @@ impl Control {
         let classes = self.inner.placement.classes().unwrap_or_default();
         registry.nodes.len() >= PARTITION_REPLICAS_MAX
             && !Planted::MetadataStaysAsItIs.is_enabled()
-            && (is_strong_code(self.inner.config.code)
+            && (is_strong_code(self.default_code())
+                || classes.0.iter().filter_map(|class| class.settings.code).any(is_strong_code)
                 || classes.0.iter().flat_map(|class| &class.settings.layouts).any(is_strong_rule)
                 || registry.layouts.values().any(|record| is_strong_layout(record))
-                || registry.volumes.iter().any(|it| it.state != VolumeState::Dropped && is_strong_code(it.code)))
+                || registry.volumes.iter().any(|it| {
+                    it.state != VolumeState::Dropped
+                        && is_strong_code(it.code.at_least(it.least_code.unwrap_or_default()))
+                }))
     }
 
     /// The number of partitions with fewer replicas than their data needs, and that need.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_types::{DatacenterId, NodeId, ReplicaCode, VolumeId};
 
 use super::Control;
+use crate::placement::codes::ConfiguredCode;
 use crate::placement::datacenters::MirrorPlan;
 use crate::placement::liveness::Liveness;
 use crate::state::command::{Command, MIRRORS_IN_COMMAND_MAX, MirrorSet, Response};
@@ -168,7 +169,9 @@ impl Mirroring<'_> {
     /// The mirrors that a volume of this datacenter should have. `has_replica` says whether it has a complete replica
     /// here. `None` if it is dropped, or its class is not known here yet.
     pub fn mirror_plan(&self, record: &VolumeRecord, has_replica: bool) -> Option<MirrorPlan> {
-        self.control.inner.placement.mirror_plan(record, has_replica).filter(|_| record.state != VolumeState::Dropped)
+        let plan =
+            self.control.inner.placement.mirror_plan(&self.control.inner.proposing.registry(), record, has_replica);
+        plan.filter(|_| record.state != VolumeState::Dropped)
     }
 
     /// The datacenters that take copies, but that no plan includes at present. Those that join are among them.
@@ -181,10 +184,13 @@ impl Mirroring<'_> {
     /// it only if that number can't be reached without them.
     pub fn inherited_copies(&self, code: ReplicaCode) -> (usize, BTreeSet<DatacenterId>) {
         let (known, (default, _)) =
-            (self.control.inner.placement.datacenters(), self.control.inner.placement.default_mirrors(code));
+            (self.control.inner.placement.datacenters(), self.control.codes().default_mirrors(code));
         // Its header does not say whether it had the default code, and an old default may have had fewer mirrors.
-        let may_be_default =
-            code.other_datacenters() >= self.control.inner.config.code.other_datacenters() || code.class().is_some();
+        let first_default = match self.control.inner.config.code {
+            ConfiguredCode::Auto => known.initial_count.saturating_sub(1).min(default.into()),
+            ConfiguredCode::Named(code) | ConfiguredCode::Unmarked { code, .. } => code.other_datacenters().into(),
+        };
+        let may_be_default = usize::from(code.other_datacenters()) >= first_default || code.class().is_some();
         let is_own_spared = known.without_copies.contains(&self.control.inner.config.datacenter);
         let default = if may_be_default { default.saturating_sub(is_own_spared.into()) } else { 0 };
         let named = self.control.inner.placement.classes().and_then(|it| Some(it.of(code)?.settings.datacenters.len()));

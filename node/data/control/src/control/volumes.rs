@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_env::entropy;
-use meridian_types::{Fid, NeedleKey, ReplicaCode, Timestamp, VolumeId};
+use meridian_types::{Fid, NeedleKey, Timestamp, VolumeId, WriteCode};
 use tokio::sync::watch;
 
 use super::Control;
@@ -24,28 +24,13 @@ pub const KEYS_IN_ROW_MAX: u64 = KEYS_IN_LEASE_MAX / 16;
 const SEARCH_PAUSE_PER_VOLUME: Duration = Duration::from_micros(200);
 
 impl Control {
-    /// Checks that a replica code can be met with this datacenter's registered nodes and the other datacenters. All of
-    /// them are assumed to be live (code-fits-machines).
-    ///
-    /// # Errors
-    /// `Placement` says what is missing.
-    pub fn check_code(&self, code: ReplicaCode) -> Result<(), ControlError> {
-        Ok(self.inner.placement.check(&self.inner.proposing.registry(), code)?)
-    }
-
-    /// The replica code of the buckets that have none of their own. It is the configured one, with more mirrors if
-    /// datacenters have joined, or if the standard class asks for them.
-    pub fn default_code(&self) -> ReplicaCode {
-        self.inner.placement.default_code()
-    }
-
     /// Whether only full disks prevent a new volume with the default replica code.
     pub fn is_too_full_for_volumes(&self) -> bool {
-        self.inner.placement.is_too_full(&self.inner.proposing.registry(), self.inner.config.code)
+        self.inner.placement.is_too_full(&self.inner.proposing.registry(), self.codes().for_write(None, None))
     }
 
     /// Sets where the storage classes are looked up. Until then, volumes with a class get no new mirrors.
-    pub fn attach_classes(&self, classes: impl Fn() -> Arc<meridian_index::ClassList> + Send + Sync + 'static) {
+    pub fn attach_classes(&self, classes: impl Fn() -> Option<Arc<meridian_index::ClassList>> + Send + Sync + 'static) {
         self.inner.placement.attach_classes(Box::new(classes));
     }
 
@@ -53,17 +38,22 @@ impl Control {
     ///
     /// # Errors
     /// `Placement` says what is missing for the code; `Volume` means that no file can be created.
-    pub async fn lease_volume(&self, code: ReplicaCode) -> Result<VolumeId, ControlError> {
+    pub async fn lease_volume(&self, code: WriteCode) -> Result<VolumeId, ControlError> {
         if let Some(volume) = self.inner.writable.next(code) {
             return Ok(volume);
         }
-        let volume = self.inner.writable.make_first(code.into()).await?;
+        // The default may have changed since the write began.
+        let class = VolumeClass::from(self.codes().renewed(code));
+        if let Some(volume) = self.inner.writable.first(class) {
+            return Ok(volume);
+        }
+        let volume = self.inner.writable.make_first(class).await?;
         self.inner.wake.notify_one(); // the next volumes are created ahead of need
         Ok(volume)
     }
 
     /// Whether this node has an open volume with this replica code, and is its primary.
-    pub fn is_primary_for(&self, code: ReplicaCode) -> bool {
+    pub fn is_primary_for(&self, code: WriteCode) -> bool {
         let (volume, registry) = (self.inner.writable.first(code), self.inner.proposing.registry());
         volume.and_then(|volume| registry.volume(volume)).is_some_and(|record| record.primary == self.node())
     }
@@ -72,7 +62,7 @@ impl Control {
     ///
     /// # Errors
     /// As `lease_volume`.
-    pub async fn lease_again(&self, code: ReplicaCode, last: Option<VolumeId>) -> Result<VolumeId, ControlError> {
+    pub async fn lease_again(&self, code: WriteCode, last: Option<VolumeId>) -> Result<VolumeId, ControlError> {
         match last.filter(|last| self.inner.writable.takes_turns(code, *last)) {
             Some(last) => Ok(last),
             None => self.lease_volume(code).await,
@@ -105,7 +95,7 @@ impl Control {
     }
 
     /// Reports that the disk of a volume has refused an append. Returns whether another disk or node takes the writes.
-    pub fn report_full(&self, volume: VolumeId, code: ReplicaCode) -> bool {
+    pub fn report_full(&self, volume: VolumeId, code: WriteCode) -> bool {
         self.inner.writable.leave_full_disk();
         self.inner.writable.retire_unusable();
         self.inner.writable.first(code) != Some(volume)
@@ -126,11 +116,6 @@ impl Control {
     /// A volume of this datacenter, even a dropped one.
     pub fn volume(&self, volume: VolumeId) -> Option<VolumeRecord> {
         self.inner.proposing.registry().record(volume, self.node())
-    }
-
-    /// Whether a volume of this datacenter has `code`. False if unknown.
-    pub async fn has_code(&self, volume: VolumeId, code: ReplicaCode) -> bool {
-        self.has_volume(volume).await.is_ok() && self.volume(volume).is_some_and(|record| record.code == code)
     }
 
     /// Makes the lookups of this node reflect every change that was committed before the call.
@@ -202,7 +187,7 @@ impl Control {
     ///
     /// # Errors
     /// The errors of `lease_volume`, and `Refused` with `TooManyTtls`.
-    pub async fn lease_expiring_volume(&self, code: ReplicaCode, ttl_ms: u64) -> Result<VolumeId, ControlError> {
+    pub async fn lease_expiring_volume(&self, code: WriteCode, ttl_ms: u64) -> Result<VolumeId, ControlError> {
         let class = VolumeClass { code, ttl_ms: Some(ttl_ms) };
         match self.inner.writable.first(class) {
             Some(volume) => Ok(volume),

@@ -40,9 +40,6 @@ pub struct KnownDatacenters {
 /// The minimum number of mirrors of each volume of a leaving datacenter, provided that enough datacenters remain.
 const MIRRORS_LEFT_MIN: usize = 2;
 
-/// The greatest digit of a replica code.
-const MIRRORS_MAX: usize = 9;
-
 /// The mirrors that a volume should have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MirrorPlan {
@@ -85,18 +82,9 @@ impl KnownDatacenters {
         }
     }
 
-    /// Whether the configured code, with `configured` mirrors, means that every datacenter keeps a copy.
-    fn is_everywhere(&self, configured: u8) -> bool {
-        (1..=usize::from(configured) + 1).contains(&self.initial_count) && !Planted::JoinerStaysEmpty.is_enabled()
-    }
-
-    /// The number of mirrors of the default code of `own`, and whether a further datacenter would raise it.
-    pub(crate) fn default_mirrors(&self, own: DatacenterId, configured: u8) -> (u8, bool) {
-        let keepers = self.members.difference(&self.without_copies).filter(|id| **id != own).count();
-        match self.is_everywhere(configured) {
-            true => (configured.max(keepers.min(MIRRORS_MAX) as u8), keepers < MIRRORS_MAX),
-            false => (configured, false),
-        }
+    /// The number of other datacenters that keep a copy of everything.
+    pub(crate) fn keepers(&self, own: DatacenterId) -> usize {
+        self.members.difference(&self.without_copies).filter(|id| **id != own).count()
     }
 
     /// Returns `kept`, and further members up to the number `wanted`, in ascending order. Those in `preferred` come
@@ -128,17 +116,15 @@ impl KnownDatacenters {
         chosen.into_iter().collect()
     }
 
-    /// The mirrors of a volume of `own`. `default` is as from `default_mirrors`, for the class of the volume.
+    /// The mirrors of a volume of `own`. `asked` and `grows` are as from `Codes::mirrors`.
     /// `has_replica` is true if the volume has a complete replica in `own`.
     pub(crate) fn plan(
         &self,
         own: DatacenterId,
         record: &VolumeRecord,
-        default: (u8, bool),
+        (asked, grows): (u8, bool),
         has_replica: bool,
     ) -> MirrorPlan {
-        let (default, grows) = if record.is_default { default } else { (0, false) };
-        let asked = record.code.other_datacenters().max(default);
         let wants_more = self.named.is_none() && (grows || usize::from(asked) >= self.members.len());
         let is_departing = |mirror: &DatacenterId| self.all.contains(mirror) && !self.members.contains(mirror);
         if !has_replica && record.mirrors.iter().any(is_departing) {
@@ -177,7 +163,7 @@ mod tests {
 
     fn mirrors(known: &KnownDatacenters, code: &str, mirrors: &[u8]) -> Option<Vec<DatacenterId>> {
         let record = record(code, mirrors);
-        let plan = known.plan(dc(1), &record, (0, false), true);
+        let plan = known.plan(dc(1), &record, (record.code.other_datacenters(), false), true);
         (!plan.is_met_by(&record)).then(|| [plan.mirrors, plan.missing].concat())
     }
 
@@ -195,6 +181,7 @@ mod tests {
             created: Timestamp::from_raw(1),
             filling: Vec::new(),
             is_default: true,
+            least_code: None,
         }
     }
 
@@ -210,13 +197,12 @@ mod tests {
     fn a_default_of_every_datacenter_includes_those_that_join() {
         let grown =
             KnownDatacenters { initial_count: 2, without_copies: [dc(3)].into(), ..known(&[1, 2, 3, 4], 0, false) };
-        assert_eq!((grown.default_mirrors(dc(1), 1), grown.default_mirrors(dc(3), 1)), ((2, true), (3, true)));
-        assert_eq!(grown.default_mirrors(dc(1), 0), (0, false), "the cluster has never copied everywhere");
-        let plan = |record| grown.plan(dc(1), &record, (2, true), true);
-        let filled = plan(record("100", &[2]));
+        assert_eq!((grown.keepers(dc(1)), grown.keepers(dc(3))), (2, 3));
+        let plan = |asked| grown.plan(dc(1), &record("100", &[2]), (asked, true), true);
+        let filled = plan(2);
         assert_eq!((filled.asked, filled.mirrors, filled.missing), (2, vec![dc(2)], vec![dc(4)]));
-        assert_eq!(plan(VolumeRecord { is_default: false, ..record("100", &[2]) }).missing, []);
-        assert_eq!(plan(record("300", &[2])).missing, [dc(3), dc(4)], "the code can't be met without 3");
+        assert_eq!(plan(1).missing, []);
+        assert_eq!(plan(3).missing, [dc(3), dc(4)], "the code can't be met without 3");
     }
 
     #[test]

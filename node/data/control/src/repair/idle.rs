@@ -10,10 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use meridian_topology::{RepairState, Standing};
-use meridian_types::{DatacenterId, NodeId, VolumeId};
+use meridian_types::{NodeId, VolumeId};
 use tokio::time::Instant;
 
 use super::plan;
+use crate::placement::codes::Codes;
 use crate::state::changes::RegistryCursor;
 use crate::state::layout_rows::NodeDisks;
 use crate::state::registry::Registry;
@@ -43,14 +44,15 @@ struct EmptyPlan {
 #[derive(PartialEq)]
 struct Conditions {
     state: RepairState,
+    codes: Codes,
     disks: BTreeMap<NodeId, NodeDisks>,
     is_paused: bool,
 }
 
 impl Conditions {
-    fn of(registry: &Registry, mut state: RepairState) -> Self {
+    fn of(registry: &Registry, codes: &Codes, mut state: RepairState) -> Self {
         state.nodes.values_mut().for_each(|node| node.free_bytes = node.free_bytes.min(1));
-        Self { state, disks: registry.disks.clone(), is_paused: registry.repair.paused }
+        Self { state, codes: codes.clone(), disks: registry.disks.clone(), is_paused: registry.repair.paused }
     }
 }
 
@@ -87,16 +89,16 @@ fn only(registry: &Registry, volumes: &BTreeSet<VolumeId>) -> Registry {
 
 impl IdlePlan {
     /// Whether the last plan was empty, and no new one is due. `state` has no volumes.
-    pub(super) fn holds(&mut self, registry: &Registry, own: DatacenterId, state: &RepairState, now: Instant) -> bool {
+    pub(super) fn holds(&mut self, registry: &Registry, codes: &Codes, state: &RepairState, now: Instant) -> bool {
         let changed = registry.changed(&mut self.cursor);
         let (Some(mut last), Some(changed)) = (self.last.take(), changed) else { return false };
         last.is_outdated |= !changed.is_empty() || last.free != free(state) || !is_calm(state);
         let needs_step = || {
             let (_, steps, layouts) =
-                plan(&only(registry, &changed), own, RepairState { balances: false, ..state.clone() });
+                plan(&only(registry, &changed), codes, RepairState { balances: false, ..state.clone() });
             !steps.is_empty() || !layouts.is_empty()
         };
-        let is_due = last.conditions != Conditions::of(registry, state.clone())
+        let is_due = last.conditions != Conditions::of(registry, codes, state.clone())
             || (last.is_outdated && now >= last.made + PAUSE_PER_VOLUME * registry.size())
             || (!changed.is_empty() && needs_step());
         self.last = (!is_due).then_some(last);
@@ -104,8 +106,8 @@ impl IdlePlan {
     }
 
     /// Records that the plan for the arguments of the last `holds` was empty.
-    pub(super) fn found_nothing(&mut self, registry: &Registry, state: RepairState, now: Instant) {
-        let (free, conditions) = (free(&state), Conditions::of(registry, state));
+    pub(super) fn found_nothing(&mut self, registry: &Registry, codes: &Codes, state: RepairState, now: Instant) {
+        let (free, conditions) = (free(&state), Conditions::of(registry, codes, state));
         let last = EmptyPlan { made: now, conditions, free, is_outdated: false };
         self.last = (registry.size() > SMALL_REGISTRY_MAX).then_some(last);
     }
@@ -117,8 +119,8 @@ mod tests {
 
     use meridian_topology::RepairNode;
     use meridian_types::{
-        Coding, Epoch, FileGeneration, Layout, LayoutId, LayoutRecord, NeedleKey, PlacedLayout, Ratio, ReplicaCode,
-        Segment, SegmentPlace, Timestamp,
+        Coding, DatacenterId, Epoch, FileGeneration, Layout, LayoutId, LayoutRecord, NeedleKey, PlacedLayout, Ratio,
+        ReplicaCode, Segment, SegmentPlace, Timestamp,
     };
 
     use super::*;
@@ -159,6 +161,7 @@ mod tests {
             created: never,
             filling: Vec::new(),
             is_default: true,
+            least_code: None,
         };
         (record, LayoutRecord { layouts: vec![placed], released: id, ..LayoutRecord::new(volume) })
     }
@@ -176,10 +179,10 @@ mod tests {
 
     fn idle_in(registry: &Registry, state: &RepairState, now: Instant) -> IdlePlan {
         let mut idle = IdlePlan::default();
-        assert!(!idle.holds(registry, own(), state, now));
-        let (_, steps, layouts) = plan(registry, own(), state.clone());
+        assert!(!idle.holds(registry, &Codes::unknown(), state, now));
+        let (_, steps, layouts) = plan(registry, &Codes::unknown(), state.clone());
         assert_eq!((steps, layouts), (Vec::new(), Vec::new()));
-        idle.found_nothing(registry, state.clone(), now);
+        idle.found_nothing(registry, &Codes::unknown(), state.clone(), now);
         idle
     }
 
@@ -198,7 +201,7 @@ mod tests {
         let mut step = |at| {
             change(&mut registry, at, |_| ());
             let now = Instant::now();
-            assert!(idle.holds(&registry, own(), &state, began));
+            assert!(idle.holds(&registry, &Codes::unknown(), &state, began));
             now.elapsed()
         };
         let mut steps: Vec<Duration> = (0..21).map(&mut step).collect();
@@ -229,8 +232,8 @@ mod tests {
             let ((mut registry, mut state), now) = (datacenter(40 * NODES), Instant::now());
             let mut idle = idle_in(&registry, &state, now);
             change(&mut registry, &mut state);
-            let holds =
-                [0, 3600].map(|seconds| idle.holds(&registry, own(), &state, now + Duration::from_secs(seconds)));
+            let holds = [0, 3600]
+                .map(|seconds| idle.holds(&registry, &Codes::unknown(), &state, now + Duration::from_secs(seconds)));
             assert_eq!(holds, expected, "case {number}");
         }
     }

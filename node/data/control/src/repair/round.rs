@@ -9,6 +9,7 @@ use meridian_topology::{RepairNode, RepairState, RepairStep, ReplacedFile, Runni
 use meridian_types::{NodeId, Timestamp, VolumeId};
 
 use super::{begin_copy, remove_replica, repair_mirrors, repair_volume};
+use crate::placement::codes::Codes;
 use crate::state::command::Command;
 use crate::state::error::ControlError;
 use crate::state::records::VolumeRecord;
@@ -31,7 +32,9 @@ impl RepairRound {
     pub fn state(&self, nodes: BTreeMap<NodeId, RepairNode>) -> RepairState {
         let mut state = RepairState::default();
         state.nodes.extend(nodes);
-        state.volumes.extend(self.volumes().iter().filter_map(|record| repair_volume(&self.0, record)));
+        state
+            .volumes
+            .extend(self.volumes().iter().filter_map(|record| repair_volume(&self.0, &Codes::unknown(), record)));
         state.mirrors.extend(repair_mirrors(&self.0));
         let copy = |copy: &CopyRecord| RunningCopy { volume: copy.volume, replaces: copy.replaces, to: copy.to };
         state.copies.extend(self.copies().map(copy));

@@ -6,8 +6,9 @@ use meridian_topology::{
     RepairLayout, RepairNode, RepairState, SegmentMove, SegmentNode, SegmentNodes, Standing, Tolerance,
     plan_segment_moves,
 };
-use meridian_types::{DatacenterId, NodeId, ReplicaCode, VolumeId};
+use meridian_types::{NodeId, ReplicaCode, VolumeId};
 
+use crate::placement::codes::Codes;
 use crate::state::layout_rows::{LayoutChange, may_confirm};
 use crate::state::registry::Registry;
 
@@ -35,7 +36,7 @@ pub(crate) fn segment_nodes(registry: &Registry, nodes: &BTreeMap<NodeId, Repair
 /// lost nodes as its segments do.
 pub(crate) fn wanted_stubs(registry: &Registry, volume: VolumeId, code: ReplicaCode) -> Option<usize> {
     let (newest, coding) = registry.layouts.get(&volume).filter(|record| record.wants_stubs())?.coded().next_back()?;
-    let replicas = 1 + usize::from(code.other_racks() + code.same_rack());
+    let replicas = code.local_copies();
     // The other datacenters of a shared layout have stubs too.
     Some(if newest.layout.id.is_shared() { replicas } else { replicas.max(STUBS_MAX.min(coding.ratio.parity() + 1)) })
 }
@@ -43,7 +44,7 @@ pub(crate) fn wanted_stubs(registry: &Registry, volume: VolumeId, code: ReplicaC
 /// The changes that the leader commits: moves of segments, confirmations, and the ends of abandoned conversions.
 pub(crate) fn plan(
     registry: &Registry,
-    own: DatacenterId,
+    codes: &Codes,
     RepairState { nodes, elsewhere, balances, .. }: &RepairState,
 ) -> Vec<(VolumeId, LayoutChange)> {
     let (mut changes, mut layouts) = (Vec::new(), Vec::new());
@@ -61,7 +62,11 @@ pub(crate) fn plan(
             layouts.push(RepairLayout {
                 volume: *volume,
                 id: placed.layout.id,
-                tolerance: Tolerance::of(&placed.layout, coding, own),
+                tolerance: Tolerance::of(
+                    &placed.layout,
+                    coding,
+                    registry.volume(*volume).map(|it| codes.wanted(it).code),
+                ),
                 size_bytes: coding.segments.iter().map(|segment| segment.length).max().unwrap_or(0),
                 places: placed.places.clone(),
                 is_converting: !record.is_settled(),

@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 use meridian_topology::GroupPlan;
-use meridian_types::encoding::AtLevel;
+use meridian_types::encoding::{AtLevel, VariantSince};
 use meridian_types::{
     DatacenterId, Epoch, FeatureLevel, Incarnation, NeedleKey, NodeId, RecordError, RecordKind, ReplicaCode, RequestId,
     Timestamp, VolumeId, decode_record, encode_record,
@@ -150,6 +150,17 @@ pub enum Command {
     /// The mirror that an adopted volume was being copied from is lost. It now ends at `length`, where its longest
     /// remaining file does.
     ShortenVolume { volume: VolumeId, length: u64 },
+    /// Buckets with bytes in these volumes have got other replica codes.
+    RaiseCodes(#[serde(serialize_with = "VariantSince::<2>::serialize")] Vec<RaisedCode>),
+}
+
+/// More copies for a volume. See `VolumeRecord`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RaisedCode {
+    pub volume: VolumeId,
+    /// Raises `least_code`.
+    pub least: ReplicaCode,
+    pub is_default: bool,
 }
 
 /// The other datacenters of a volume. See `VolumeRecord`.

@@ -244,11 +244,11 @@ mod tests {
     fn the_replica_code_of_a_dropped_volume_needs_no_nodes() {
         let (mut group, volume) = Group::new();
         group.seal(volume);
-        assert_eq!(group.registry().codes_in_use().len(), 1);
+        assert_eq!(group.registry().codes_in_use(|it| it.code).len(), 1);
         for node in [1, 2] {
             group.apply(Command::ReportEmpty { node: NodeId(node), volumes: vec![volume] });
         }
-        assert!(group.registry().codes_in_use().is_empty());
+        assert!(group.registry().codes_in_use(|it| it.code).is_empty());
     }
 
     #[test]

@@ -18,7 +18,7 @@
 use std::collections::BTreeSet;
 
 use meridian_index::kv::Overlay;
-use meridian_types::{ReplicaCode, Timestamp, VolumeId};
+use meridian_types::{Timestamp, VolumeId, WriteCode};
 use serde::{Deserialize, Serialize};
 
 use super::command::{Refusal, Response};
@@ -46,13 +46,13 @@ const DROPPED_AFTER_MS: u64 = 10_000;
 /// The kind of data that a volume accepts: a replica code and an optional time to live.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct VolumeClass {
-    pub(crate) code: ReplicaCode,
+    pub(crate) code: WriteCode,
     /// The time to live of its blobs; `None` for objects, and for blobs that do not expire.
     pub(crate) ttl_ms: Option<u64>,
 }
 
-impl From<ReplicaCode> for VolumeClass {
-    fn from(code: ReplicaCode) -> Self {
+impl From<WriteCode> for VolumeClass {
+    fn from(code: WriteCode) -> Self {
         Self { code, ttl_ms: None }
     }
 }
@@ -88,7 +88,7 @@ impl VolumeExpiry {
 
 impl Registry {
     pub(crate) fn class_of(&self, record: &VolumeRecord) -> VolumeClass {
-        VolumeClass { code: record.code, ttl_ms: self.expiries.get(&record.id).map(|expiry| expiry.ttl_ms) }
+        VolumeClass { code: record.write_code(), ttl_ms: self.expiries.get(&record.id).map(|expiry| expiry.ttl_ms) }
     }
 
     /// Whether new fids may still be assigned in a volume. This checks only `assigned_until`, not the volume's state.

@@ -251,6 +251,7 @@ impl GroupRestart {
                         created: Timestamp::ZERO,
                         filling: Vec::new(),
                         is_default: true,
+                        least_code: None,
                     }
                 }
             };

@@ -70,6 +70,7 @@ impl KeptVolume {
             created: Timestamp::ZERO,
             filling: Vec::new(),
             is_default: true, // it is not known, and a further copy does less harm than a missing one
+            least_code: None,
         }
     }
 }

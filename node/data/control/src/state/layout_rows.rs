@@ -76,7 +76,7 @@ pub enum LayoutChange {
         from: NodeId,
         to: NodeId,
     },
-    /// Removes one of `replicas`, which was needed only as a stub.
+    /// Removes one of `replicas`, which the volume no longer needs.
     RemoveReplica {
         replicas: Vec<NodeId>,
         node: NodeId,

@@ -16,7 +16,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use meridian_index::kv::Overlay;
 use meridian_index::{Machine, MachineError};
-use meridian_types::{DatacenterId, Epoch, FeatureLevel, FileGeneration, NeedleKey, NodeId, Timestamp, VolumeId};
+use meridian_types::{
+    DatacenterId, Epoch, FeatureLevel, FileGeneration, NeedleKey, NodeId, ReplicaCode, Timestamp, VolumeId,
+};
 use meridian_volume::VOLUME_HEADER_SIZE;
 
 use super::command::{Command, KEYS_IN_LEASE_MAX, MIRRORS_IN_COMMAND_MAX, Refusal, Response};
@@ -215,10 +217,7 @@ impl ControlMachine {
             }
             Command::Renew { node, incarnation } => Ok(renew(view, state, node, incarnation)?),
             Command::RaiseFeatureLevel { to } => {
-                let known = match Row::read(view, FEATURE_LEVEL_KEY)? {
-                    Some(Row::FeatureLevel(known)) => known,
-                    _ => FeatureLevel::default(),
-                };
+                let known = read_level(view)?;
                 put(view, Row::FeatureLevel(known.max(to)));
                 Ok(Response::FeatureLevelRaised)
             }
@@ -235,6 +234,7 @@ impl ControlMachine {
             }
             Command::MergeDropped { volumes } => dropped_volumes::merge_dropped(view, state, volumes),
             Command::SetMirrors { volumes } => set_mirrors(view, state, self.datacenter, volumes),
+            Command::RaiseCodes(volumes) => repair_rows::raise_codes(view, state, volumes),
             Command::SetRepair(settings) => {
                 put(view, Row::Repair(settings));
                 Ok(Response::RepairCommitted)
@@ -367,6 +367,7 @@ impl ControlMachine {
             created,
             filling: Vec::new(),
             is_default,
+            least_code: (read_level(view)? > FeatureLevel::FIRST).then_some(ReplicaCode::NONE),
         };
         if let Some(ttl_ms) = ttl_ms {
             put(view, expiring_volumes::expiry_row(&record, ttl_ms));
@@ -397,6 +398,13 @@ fn read_state(view: &Overlay<'_>) -> Result<ControlState, RowError> {
     match Row::read(view, STATE_KEY)? {
         Some(Row::State(state)) => Ok(state),
         _ => Ok(ControlState::default()),
+    }
+}
+
+fn read_level(view: &Overlay<'_>) -> Result<FeatureLevel, RowError> {
+    match Row::read(view, FEATURE_LEVEL_KEY)? {
+        Some(Row::FeatureLevel(level)) => Ok(level),
+        _ => Ok(FeatureLevel::default()),
     }
 }
 

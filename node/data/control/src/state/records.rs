@@ -35,9 +35,10 @@
 use std::collections::BTreeMap;
 
 use meridian_index::kv::{KvError, KvRead, Step};
+use meridian_types::encoding::FieldSince;
 use meridian_types::{
     DatacenterId, Epoch, FeatureLevel, FileGeneration, Incarnation, LayoutRecord, NodeId, NodeName, PartitionId,
-    RecordError, RecordKind, ReplicaCode, RequestId, Timestamp, VolumeId, decode_record, encode_record,
+    RecordError, RecordKind, ReplicaCode, RequestId, Timestamp, VolumeId, WriteCode, decode_record, encode_record,
 };
 use serde::{Deserialize, Serialize};
 
@@ -121,7 +122,8 @@ pub enum VolumeState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeRecord {
     pub id: VolumeId,
-    /// The code that was asked for, also if there are too few datacenters for it.
+    /// The code that it was created with, also if there are too few datacenters for it. The first digit rises with its
+    /// mirrors. `Codes::wanted` says which copies it should have now.
     pub code: ReplicaCode,
     pub state: VolumeState,
     pub epoch: Epoch,
@@ -139,11 +141,20 @@ pub struct VolumeRecord {
     /// The datacenters that are copying the sealed volume. They hold no copy yet, and are not in `mirrors`
     /// (filling-mirrors-count-for-nothing).
     pub filling: Vec<DatacenterId>,
-    /// It was created with the default code of its class, and gets further mirrors when that default does.
+    /// It was created with the default code of its class, and changes with that default.
     pub is_default: bool,
+    /// What the buckets with bytes in it have asked for since. It is `None` only if the volume is from the first
+    /// feature level, or was registered again from its files.
+    #[serde(with = "FieldSince::<2>")]
+    pub least_code: Option<ReplicaCode>,
 }
 
 impl VolumeRecord {
+    /// The code of the writes that the volume was created for.
+    pub fn write_code(&self) -> WriteCode {
+        WriteCode { code: self.code, is_default: self.is_default }
+    }
+
     /// Whether `node` has a replica of the volume. A dropped volume has no replicas.
     pub fn is_on(&self, node: NodeId) -> bool {
         self.state != VolumeState::Dropped && self.replicas().any(|holder| holder == node)

@@ -235,6 +235,7 @@ impl Registry {
                 created: Timestamp::ZERO,
                 filling: Vec::new(),
                 is_default: false,
+                least_code: None,
             })
         })
     }
@@ -281,8 +282,8 @@ impl Registry {
     }
 
     /// The replica codes of the volumes that have files. A dropped volume keeps only its record.
-    pub(crate) fn codes_in_use(&self) -> BTreeSet<ReplicaCode> {
-        self.volumes.iter().filter(|volume| volume.state != VolumeState::Dropped).map(|volume| volume.code).collect()
+    pub(crate) fn codes_in_use(&self, code: impl Fn(&VolumeRecord) -> ReplicaCode) -> BTreeSet<ReplicaCode> {
+        self.volumes.iter().filter(|volume| volume.state != VolumeState::Dropped).map(code).collect()
     }
 }
 

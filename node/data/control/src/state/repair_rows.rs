@@ -15,11 +15,11 @@ use meridian_types::{DatacenterId, Epoch, NodeId, Timestamp, VolumeId};
 use serde::{Deserialize, Serialize};
 
 use super::cluster_map;
-use super::command::{MIRRORS_IN_COMMAND_MAX, Refusal, Response};
+use super::command::{MIRRORS_IN_COMMAND_MAX, RaisedCode, Refusal, Response};
 use super::machine::{Failure, put, put_state, read_volume};
 use super::records::{
     COPIES, ControlState, Row, VolumeRecord, VolumeState, copy_key, lost_node_key, mirror_key, node_key,
-    replaced_file_key, replaced_files_of,
+    replaced_file_key, replaced_files_of, volume_key,
 };
 
 /// A sealed volume that is being copied to a node.
@@ -29,7 +29,7 @@ pub struct CopyRecord {
     pub epoch: Epoch,
     /// The replicas of the volume when the copy was planned. The primary comes first.
     pub replicas: Vec<NodeId>,
-    /// The replica that the copy replaces. It is `to` if the volume gets one more stub.
+    /// The replica that the copy replaces. It is `to` if the volume gets one more replica or stub.
     pub replaces: NodeId,
     pub to: NodeId,
     /// The primary after the copy.
@@ -215,6 +215,24 @@ pub(crate) fn complete_mirrors(
         }
         Ok(())
     })
+}
+
+/// Records that volumes need more copies. One that is dropped meanwhile is skipped.
+pub(crate) fn raise_codes(
+    view: &mut Overlay<'_>,
+    state: ControlState,
+    volumes: Vec<RaisedCode>,
+) -> Result<Response, Failure> {
+    if volumes.len() > MIRRORS_IN_COMMAND_MAX {
+        return Err(Refusal::TooManyMirrors.into());
+    }
+    for RaisedCode { volume, least, is_default } in volumes {
+        if let Some(Row::Volume(record)) = Row::read(view, &volume_key(volume))? {
+            let least_code = Some(record.least_code.unwrap_or_default().at_least(least));
+            put(view, Row::Volume(VolumeRecord { least_code, is_default, ..record }));
+        }
+    }
+    Ok(committed(view, state))
 }
 
 /// Applies a change to the rows of each volume.

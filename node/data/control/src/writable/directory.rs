@@ -105,7 +105,9 @@ impl ReplicaDirectory for Directory {
 
     fn can_do_without(&self, placement: &Placement, node: NodeId) -> bool {
         self.writable.upgrade().is_some_and(|writable| {
-            writable.placement.can_do_without(&writable.proposing.registry(), placement.code, node)
+            let registry = writable.proposing.registry();
+            let record = registry.volume(placement.volume);
+            record.is_some_and(|record| writable.placement.can_do_without(&registry, record.write_code(), node))
         })
     }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_types::{ReplicaCode, VolumeId};
+use meridian_types::{VolumeId, WriteCode};
 use tokio::time::Instant;
 
 use super::Writable;
@@ -23,15 +23,15 @@ pub(super) struct Spread {
     /// When the load was last measured, and `Replicas::append_time` then.
     measured: Option<(Instant, Duration)>,
     /// The codes that were written to since then.
-    written: BTreeSet<ReplicaCode>,
+    written: BTreeSet<WriteCode>,
     /// The volumes that take turns. It is empty while the node is not busy.
-    volumes: BTreeMap<ReplicaCode, Vec<VolumeId>>,
+    volumes: BTreeMap<WriteCode, Vec<VolumeId>>,
     turn: usize,
 }
 
 impl Writable {
     /// Like `first`, but on a busy node the volumes of all disks take turns.
-    pub(crate) fn next(&self, code: ReplicaCode) -> Option<VolumeId> {
+    pub(crate) fn next(&self, code: WriteCode) -> Option<VolumeId> {
         let in_turn = {
             let Spread { written, volumes, turn, .. } = &mut *self.spread.lock();
             written.insert(code);
@@ -45,7 +45,7 @@ impl Writable {
     }
 
     /// Whether `next` may return this volume now.
-    pub(crate) fn takes_turns(&self, code: ReplicaCode, volume: VolumeId) -> bool {
+    pub(crate) fn takes_turns(&self, code: WriteCode, volume: VolumeId) -> bool {
         let is_spread = self.spread.lock().volumes.get(&code).is_some_and(|volumes| volumes.contains(&volume));
         is_spread && self.first_of(code.into(), |it| it == volume).is_some() && self.is_quick(volume)
     }
@@ -76,10 +76,10 @@ impl Writable {
         Ok(())
     }
 
-    async fn one_for_each_disk(&self, code: ReplicaCode) -> Result<Vec<VolumeId>, ControlError> {
+    async fn one_for_each_disk(&self, code: WriteCode) -> Result<Vec<VolumeId>, ControlError> {
         let (files, class) = (Arc::clone(&self.files), VolumeClass::from(code));
         let disks =
-            meridian_env::spawn_blocking(move || files.data_disks().append_disks(code)).await.unwrap_or_default();
+            meridian_env::spawn_blocking(move || files.data_disks().append_disks(code.code)).await.unwrap_or_default();
         let mut volumes = Vec::new();
         for disk in disks {
             let on_disk = || self.first_of(class, |volume| self.files.data_disks().disk_of(volume) == Some(disk));

@@ -88,6 +88,11 @@ fn node_info() -> NodeInfo {
     }
 }
 
+/// The code of a write that names none.
+pub fn default_code() -> meridian_types::WriteCode {
+    meridian_types::WriteCode { code: code("200"), is_default: true }
+}
+
 /// The configuration of a node in datacenter 1. The cluster has datacenters 1, 2 and 3, and the replica code 200.
 fn config(boot_counter: u64) -> ControlConfig {
     ControlConfig {
@@ -101,7 +106,7 @@ fn config(boot_counter: u64) -> ControlConfig {
         renewal: None,
         first_map: None,
         mirrors_to: vec![datacenter(3), datacenter(2)],
-        code: code("200"),
+        code: meridian_control::ConfiguredCode::Named(code("200")),
         partitions: 4,
         liveness: Default::default(),
         missing: meridian_control::MissingLimits::default(),

@@ -241,9 +241,14 @@ async fn reply(AdminState { objects, drives, .. }: &AdminState, row: &BucketRow)
 
 fn checked_code(objects: &Objects, text: Option<&str>) -> Result<Option<ReplicaCode>, ObjectError> {
     let Some(text) = text else { return Ok(None) };
-    let code: ReplicaCode = text
-        .parse()
-        .map_err(|error| ObjectError::InvalidArgument { argument: "replication", reason: format!("{error}") })?;
+    let invalid = |reason: String| ObjectError::InvalidArgument { argument: "replication", reason };
+    let choice: meridian_types::CodeChoice = text.parse().map_err(|error| invalid(format!("{error}")))?;
+    let Some(code) = choice.named() else {
+        let Some(standard) = objects.buckets().standard_code().named() else { return Ok(None) };
+        return Err(invalid(format!(
+            "a bucket gets `auto` from its class, and STANDARD has the code {standard}; see `meridian class set`"
+        )));
+    };
     objects.buckets().check_code(code)?; // the cluster must have enough machines for the code (code-fits-machines)
     Ok(Some(code))
 }

@@ -6,7 +6,7 @@ use axum::Json;
 use meridian_admin_api::{ClassInfo, ClassRequest, VolumeListing};
 use meridian_maintenance::tier_estimate;
 use meridian_object::{ClassSettings, Compression, STANDARD_CLASS};
-use meridian_types::{DatacenterId, LayoutRule, ReplicaCode, Scope};
+use meridian_types::{CodeChoice, DatacenterId, LayoutRule, Scope};
 
 use super::AdminState;
 use super::handlers::{Refusal, Reply, Sent, routes};
@@ -40,7 +40,7 @@ async fn put(state: &AdminState, request: ClassRequest, is_new: bool) -> Reply<C
     let layouts = layouts.map(|texts| layout_rules::parse_all(&texts)).transpose().map_err(Refusal::bad_request)?;
     let compression = compression.map(|text| serde_json::from_value::<Compression>(text.into()));
     let compression = compression.transpose().map_err(Refusal::bad_request)?;
-    let code = replication.map(|text| text.parse::<ReplicaCode>()).transpose().map_err(Refusal::bad_request)?;
+    let code = replication.map(|text| text.parse::<CodeChoice>()).transpose().map_err(Refusal::bad_request)?;
     let datacenters = datacenters.map(|names| datacenters_named(state, &names)).transpose()?;
     let disk_type = disk_type.map(|tag| Some(tag).filter(|tag| tag != "any"));
     let of_layouts = layouts.iter().flatten().filter_map(|rule| rule.disk_type.clone());
@@ -68,7 +68,7 @@ async fn put(state: &AdminState, request: ClassRequest, is_new: bool) -> Reply<C
         None => None,
     };
     let change = |settings: &mut ClassSettings| {
-        settings.code = code.or(settings.code);
+        code.into_iter().for_each(|code| settings.choose(code));
         settings.datacenters = datacenters.unwrap_or_else(|| settings.datacenters.clone());
         settings.disk_type = disk_type.unwrap_or_else(|| settings.disk_type.clone());
         settings.compression = compression.unwrap_or(settings.compression);
@@ -103,11 +103,14 @@ fn info(state: &AdminState, name: String, settings: ClassSettings, volumes: &[Vo
     }
     let disks = disks_of_nodes(state);
     let count = state.objects.buckets().datacenter_count(&settings);
+    let codes = state.replication.local.control.codes();
+    let choice = if name == STANDARD_CLASS { settings.choice().or(Some(codes.standard())) } else { settings.choice() };
     ClassInfo {
         layouts: settings.layouts.iter().map(layout_rules::text).collect(),
         effects: settings.layouts.iter().map(|rule| layout_rules::effect(rule, count, &disks)).collect(),
         data_bytes: own.iter().filter_map(|volume| volume.copies.iter().find_map(|copy| copy.live_bytes)).sum(),
-        replication: settings.code.map(|code| code.to_string()),
+        replication: choice.map(|choice| choice.to_string()),
+        present_code: choice.map(|choice| codes.digits(choice).to_string()),
         datacenters: (!settings.datacenters.is_empty()).then(|| state.objects.buckets().names_of(&settings)),
         disk_type: settings.disk_type,
         compression: format!("{:?}", settings.compression).to_lowercase(),

@@ -197,7 +197,8 @@ fn catalog_operation(
         }
         CatalogOperation::PutClass { name, settings, seen } => {
             let known = ClassRow::named(apply.view, &name)?;
-            write_row(apply, ClassRow::changed((name, known), seen.as_deref(), settings, stamp)).map(Outcome::Row)
+            let row = ClassRow::changed((name, known), seen.as_deref(), settings, stamp, apply.level());
+            write_row(apply, row).map(Outcome::Row)
         }
         CatalogOperation::PutRemote { name, change, seen } => {
             let known = RemoteRow::named(apply.view, &name)?;

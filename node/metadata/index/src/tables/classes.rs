@@ -1,11 +1,12 @@
 //! The rows of storage classes in the catalog (docs/design/classes.md).
 //!
 //! Invariants: a row is never removed, because volumes refer to it. Concurrent changes of a class all take effect,
-//! unless they change the same setting. A merge never takes a copy away that a change has added.
+//! unless they change the same setting. A merge never takes a datacenter away that a change has added.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_types::{ClassId, DatacenterId, LayoutRule, ReplicaCode, Stamp, Timestamp};
+use meridian_types::encoding::FieldSince;
+use meridian_types::{ClassId, CodeChoice, DatacenterId, FeatureLevel, LayoutRule, ReplicaCode, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
@@ -37,11 +38,14 @@ pub struct ClassChanges {
     layouts: Option<Stamp>,
     /// The last change of each datacenter that has made one.
     last: BTreeMap<DatacenterId, Timestamp>,
+    /// When the copies inside a datacenter were last changed.
+    #[serde(with = "FieldSince::<2>")]
+    local_copies: Option<Stamp>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClassSettings {
-    /// `None`: the code of the bucket.
+    /// Read it with `choice`. With `is_auto`, only the first digit of an earlier code remains, for merges.
     pub code: Option<ReplicaCode>,
     /// Unless it is empty, each of these datacenters stores the bytes, and no other does (class-names-datacenters).
     pub datacenters: BTreeSet<DatacenterId>,
@@ -52,6 +56,8 @@ pub struct ClassSettings {
     pub layouts: Vec<LayoutRule>,
     /// Since when `layouts` has named each of its remotes, in milliseconds since the Unix epoch.
     pub remotes_since_ms: BTreeMap<String, u64>,
+    #[serde(with = "FieldSince::<2>")]
+    pub is_auto: bool,
 }
 
 /// Which objects are compressed, if their content shrinks. Discriminants are on disk.
@@ -65,6 +71,22 @@ pub enum Compression {
 }
 
 impl ClassSettings {
+    /// The replica code. `None`: that of the bucket, or for the standard class that of the configuration.
+    pub fn choice(&self) -> Option<CodeChoice> {
+        if self.is_auto { Some(CodeChoice::Auto) } else { self.code.map(CodeChoice::Named) }
+    }
+
+    pub fn choose(&mut self, choice: CodeChoice) {
+        let first_digit = self.code.map(|code| ReplicaCode::NONE.with_other_datacenters(code.other_datacenters()));
+        self.code = choice.named().or(first_digit);
+        self.is_auto = choice == CodeChoice::Auto;
+    }
+
+    /// The part of the code that the later of two changes decides.
+    fn local_copies(&self) -> (bool, Option<ReplicaCode>) {
+        (self.is_auto, self.code.filter(|_| !self.is_auto).map(ReplicaCode::local))
+    }
+
     /// The remotes that get no protected bytes yet, each with the time at which that ends (`protected-bytes-wait`).
     pub fn new_remotes(&self, now_ms: u64, wait_ms: u64) -> impl Iterator<Item = (&str, u64)> {
         let ends =
@@ -85,6 +107,7 @@ impl ClassRow {
         seen: Option<&ClassSettings>,
         settings: ClassSettings,
         stamp: Stamp,
+        level: FeatureLevel,
     ) -> Result<Self, RowRefusal> {
         if !is_class_name(&name) {
             return Err(RowRefusal::Malformed);
@@ -103,6 +126,9 @@ impl ClassRow {
             if is_new || differs {
                 *changed = Some(stamp);
             }
+        }
+        if !is_new && level > FeatureLevel::FIRST && before.local_copies() != settings.local_copies() {
+            changes.local_copies = Some(stamp);
         }
         changes
             .datacenters
@@ -141,8 +167,12 @@ impl Table for ClassRow {
         // Two classes that were created with one name may have copies that can't be combined. The later one decides.
         let mut row = later(&|it| it.created).clone();
         if self.changes.created == incoming.changes.created {
+            let last = std::cmp::max_by_key(self, incoming, |it| (it.changes.local_copies, it.settings.local_copies()));
             let codes = [self.settings.code, incoming.settings.code].into_iter().flatten();
-            row.settings.code = codes.max_by_key(|code| code.other_datacenters());
+            let mirrors = codes.map(ReplicaCode::other_datacenters).max();
+            row.settings.code = mirrors.map(|it| last.settings.code.unwrap_or_default().with_other_datacenters(it));
+            row.settings.is_auto = last.settings.is_auto;
+            row.changes.local_copies = last.changes.local_copies;
             for id in self.changes.datacenters.keys() {
                 let last = later(&|it| it.datacenters.get(id).copied());
                 row.changes.datacenters.insert(*id, last.changes.datacenters[id]);

@@ -186,8 +186,8 @@ impl Blobs {
             let reason = format!("{count} is outside of 1..={COUNT_MAX}");
             return Err(BlobError::InvalidArgument { argument: "count", reason });
         }
-        let code = code.unwrap_or(self.control.default_code());
-        self.check_code(code)?;
+        let code = self.control.codes().for_write(None, code);
+        self.check_code(code.code)?;
         self.rows.vouch_for_date();
         let volume = match ttl_ms {
             Some(ttl_ms) if ttl_ms > TTL_MS_MAX => {

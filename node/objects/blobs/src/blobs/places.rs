@@ -129,11 +129,11 @@ impl Blobs {
     /// `Impossible` if the existing machines can't satisfy the replica code; `Unavailable`.
     #[boxed]
     pub async fn grow_volumes(&self, code: Option<ReplicaCode>) -> Result<usize, BlobError> {
-        let code = code.unwrap_or(self.control.default_code());
-        self.check_code(code)?;
+        let code = self.control.codes().for_write(None, code);
+        self.check_code(code.code)?;
         self.control.lease_volume(code).await?;
         let open = |record: &meridian_control::VolumeRecord| {
-            record.state == VolumeState::Open && record.code == code && record.primary == self.node_id()
+            record.state == VolumeState::Open && record.write_code() == code && record.primary == self.node_id()
         };
         Ok(self.control.volumes().iter().filter(|record| open(record)).count())
     }

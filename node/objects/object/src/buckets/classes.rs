@@ -13,7 +13,10 @@ use meridian_index::{
     STANDARD_CLASS, SettingChange, is_class_name, query,
 };
 use meridian_rows::{ObjectError, RefusalCode, meta_error, unexpected};
-use meridian_types::{BucketName, ClassId, DatacenterId, PartitionId, Planted, ReplicaCode, Scope, Timestamp};
+use meridian_types::{
+    BucketName, ClassId, CodeChoice, DatacenterId, FeatureLevel, PartitionId, Planted, ReplicaCode, Scope, Timestamp,
+    WriteCode,
+};
 
 use super::Buckets;
 
@@ -25,11 +28,13 @@ const LAYOUTS_MAX: usize = 8;
 const LABELS: [&str; 7] =
     ["REDUCED_REDUNDANCY", "STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER", "DEEP_ARCHIVE", "GLACIER_IR"];
 
+const CODE_OR_DATACENTERS: &str = "a class has a replica code or datacenters, but not both";
+
 /// A class that the versions of a bucket can be moved to.
 #[derive(Debug, Clone)]
 pub struct TransitionTarget {
     pub(crate) class: String,
-    pub(crate) code: ReplicaCode,
+    pub(crate) code: WriteCode,
     /// The datacenters that can write to it, in ascending order. Never empty.
     pub writers: Vec<DatacenterId>,
 }
@@ -120,9 +125,7 @@ impl Buckets {
             _ if !is_class_name(name) => "the name of a class has up to 32 letters, digits, `-` and `_`".to_owned(),
             Some(other) => format!("{name} could be mistaken for the class {other}; choose another name"),
             None if classes.0.len() >= CLASSES_MAX => format!("a cluster has at most {CLASSES_MAX} classes"),
-            None if settings.code.is_some() && !settings.datacenters.is_empty() => {
-                "a class has a replica code or datacenters, but not both".to_owned()
-            }
+            None if settings.choice().is_some() && !settings.datacenters.is_empty() => CODE_OR_DATACENTERS.to_owned(),
             None => return settings.code.map_or(Ok(()), |code| self.check_code(code)),
         }))
     }
@@ -139,7 +142,10 @@ impl Buckets {
     /// The number of datacenters that store a class, unless its buckets have other replica codes.
     pub fn datacenter_count(&self, settings: &ClassSettings) -> usize {
         match settings.datacenters.is_empty() {
-            true => 1 + usize::from(settings.code.unwrap_or(self.node.control.default_code()).other_datacenters()),
+            true => {
+                let codes = self.node.control.codes();
+                1 + usize::from(codes.digits(settings.choice().unwrap_or(codes.standard())).other_datacenters())
+            }
             false => self.names_of(settings).len(),
         }
     }
@@ -170,23 +176,46 @@ impl Buckets {
     /// Existing volumes can get further mirrors, but can't lose any.
     fn check_change(&self, name: &str, before: &ClassSettings, after: &ClassSettings) -> Result<(), ObjectError> {
         let loses = before.datacenters.difference(&after.datacenters).any(|id| self.node.control.is_in_cluster(*id));
-        let present = if name == STANDARD_CLASS { Some(self.node.control.default_code()) } else { before.code };
-        let raised = present.zip(after.code).filter(|(old, new)| {
-            old.other_datacenters() <= new.other_datacenters()
-                && old.with_other_datacenters(new.other_datacenters()) == *new
-        });
-        if let Some((_, code)) = raised.filter(|_| before.code != after.code) {
-            self.check_code(code)?;
-        }
-        if loses
-            || (before.code != after.code && raised.is_none())
-            || before.datacenters.is_empty() != after.datacenters.is_empty()
-        {
-            let message = "the copies of a class can change only by adding to its list of datacenters, or by raising \
-                           the first digit of its replica code; create another class, and copy the objects into it";
+        if loses || before.datacenters.is_empty() != after.datacenters.is_empty() {
+            let message = "the datacenters of a class can change only by adding to its list; create another class, \
+                           and copy the objects into it";
             return Err(refused(message.to_owned()));
         }
+        match after.choice().filter(|_| before.choice() != after.choice()) {
+            Some(_) if !after.datacenters.is_empty() => Err(refused(CODE_OR_DATACENTERS.to_owned())),
+            Some(choice) => self.check_new_code(name, before, choice),
+            None => Ok(()),
+        }
+    }
+
+    /// The code applies to existing volumes in every datacenter, so each must be able to meet it.
+    fn check_new_code(&self, name: &str, before: &ClassSettings, choice: CodeChoice) -> Result<(), ObjectError> {
+        let (control, codes) = (&self.node.control, self.node.control.codes());
+        let present = if name == STANDARD_CLASS { Some(codes.standard()) } else { before.choice() };
+        let local = |choice: CodeChoice| choice.named().map(ReplicaCode::local);
+        if present.map(local) != Some(local(choice)) {
+            let is_in_force = FeatureLevel::NEWEST.require(self.rows.meta().feature_level());
+            is_in_force.map_err(|refusal| ObjectError::unavailable(refusal.to_string()))?;
+        }
+        let Some(code) = choice.named() else { return Ok(()) };
+        let earlier = present.map(|it| codes.digits(it)).into_iter().chain(before.code);
+        let mirrors = earlier.map(ReplicaCode::other_datacenters).max().unwrap_or(0);
+        if code.other_datacenters() < mirrors {
+            return Err(refused(format!(
+                "the first digit of the code of {name} can't go below {mirrors}, because its volumes keep their \
+                 mirrors; create another class, and copy the objects into it"
+            )));
+        }
+        self.check_code(code)?;
+        for (id, datacenter) in self.rows.others().members() {
+            control.check_code_in(code, id, &datacenter).map_err(|error| refused(error.to_string()))?;
+        }
         Ok(())
+    }
+
+    /// The replica code of the standard class.
+    pub fn standard_code(&self) -> CodeChoice {
+        self.node.control.codes().standard()
     }
 
     /// The value of `DocumentKind::StorageClass` for a class.
@@ -208,6 +237,7 @@ impl Buckets {
         let (text, row) = (self.class_document(class).await?, self.bucket_row_linearizable(name).await?);
         if text.as_deref() != Self::default_class(&row) {
             self.check_home(text.as_deref(), row.settings.home).await?;
+            self.code_within_budget(&row, self.classes().await?.named(class))?;
             self.change_bucket(name, SettingChange::Document(DocumentKind::StorageClass, text)).await?;
         }
         self.bucket_row_linearizable(name).await
@@ -272,7 +302,11 @@ impl Buckets {
         };
         let is_useless =
             is_compressed_already(attributes.content_type.as_deref(), attributes.content_encoding.as_deref());
-        Ok(BodyStorage { code: self.code_in(bucket, class), compresses: is_wanted && !is_useless, needs_md5: true })
+        Ok(BodyStorage {
+            code: self.code_within_budget(bucket, class)?,
+            compresses: is_wanted && !is_useless,
+            needs_md5: true,
+        })
     }
 
     /// # Errors
@@ -294,7 +328,7 @@ impl Buckets {
                 "Too few datacenters of class {name} are left; run `meridian class set {name} --datacenters ...`"
             )));
         }
-        Ok(TransitionTarget { class: class.name.clone(), code: self.code_in(bucket, Some(class)), writers })
+        Ok(TransitionTarget { class: class.name.clone(), code: self.code_within_budget(bucket, Some(class))?, writers })
     }
 
     fn stored_only(&self, row: &ClassRow) -> String {
@@ -342,16 +376,25 @@ impl Buckets {
     /// The replica code for new data in a bucket that names no class (code-fits-machines).
     pub(crate) fn code_of(&self, bucket: &BucketRow) -> ReplicaCode {
         let of_class = self.with_default_class(bucket, |class| self.code_in(bucket, Some(class)));
-        of_class.unwrap_or_else(|| self.code_in(bucket, None))
+        of_class.unwrap_or_else(|| self.code_in(bucket, None)).code
     }
 
-    /// The code of the class, or else of the bucket, or else of the cluster. Named datacenters set the first digit.
-    fn code_in(&self, bucket: &BucketRow, class: Option<&ClassRow>) -> ReplicaCode {
-        // The code of the standard class is part of the default.
-        let code = class.filter(|row| row.id().is_some()).and_then(|row| row.settings.code).or(bucket.settings.code);
-        let code = code.unwrap_or_else(|| self.node.control.default_code());
-        let others = class.and_then(|row| row.settings.datacenters.len().checked_sub(1));
-        let code = others.map_or(code, |others| code.with_other_datacenters(others as u8));
-        code.with_class(class.and_then(ClassRow::id))
+    fn code_in(&self, bucket: &BucketRow, class: Option<&ClassRow>) -> WriteCode {
+        self.node.control.codes().for_write(class, bucket.settings.code)
+    }
+
+    /// Like `code_in`, but refuses a class that would leave the bytes of a bucket with a loss budget in one datacenter.
+    /// Writes, transitions and the bucket's default all get their class here.
+    fn code_within_budget(&self, bucket: &BucketRow, class: Option<&ClassRow>) -> Result<WriteCode, ObjectError> {
+        let code = self.code_in(bucket, class);
+        let has_budget = || Self::loss_budget(bucket).is_some() && self.rows.others().others_count() > 0;
+        match class.filter(|row| code.other_datacenters() == 0 && row.id().is_some() && has_budget()) {
+            Some(row) => Err(refused(format!(
+                "The storage class {} keeps no copy in another datacenter, and the bucket has a loss budget; choose \
+                 another class, or run `meridian bucket set {} --max-loss none`",
+                row.name, bucket.name
+            ))),
+            None => Ok(code),
+        }
     }
 }

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use meridian_chunks::{ChunkStore, EncodedChunk, HeldBody, ProposedChunks};
 use meridian_index::{ChunkRef, Draft};
 use meridian_partitions::{BodyStore, MetaError, SentBody, SettleNeedle};
-use meridian_types::{PartitionId, RequestId, Timestamp};
+use meridian_types::{FeatureLevel, PartitionId, RequestId, Timestamp, WriteCode};
 use tokio::time::Instant;
 
 use super::Rows;
@@ -29,7 +29,8 @@ struct Appender(Weak<ChunkStore>);
 #[async_trait]
 impl BodyStore for Appender {
     async fn append(&self, body: SentBody) -> Option<(ChunkRef, SettleNeedle)> {
-        let SentBody { code, data, plain_length, is_compressed } = body;
+        let SentBody { code, data, plain_length, is_compressed, is_named } = body;
+        let code = WriteCode { code, is_default: !is_named };
         let (chunk, proposed) =
             self.0.upgrade()?.append_sent(code, &EncodedChunk { data, plain_length, is_compressed }).await?;
         Some((chunk, Box::new(|is_used| if is_used { proposed.committed() } else { proposed.discard() })))
@@ -67,7 +68,9 @@ impl Rows {
         let mut in_doubt = None;
         if let Ok(now) = self.node.clock.next() {
             let EncodedChunk { data, plain_length, is_compressed } = body.held.chunk.clone();
-            let (sent, above) = (SentBody { code: body.held.code, data, plain_length, is_compressed }, now.max(*seen));
+            let WriteCode { code, is_default } = body.held.code;
+            let is_named = !is_default && self.node.meta.feature_level() > FeatureLevel::FIRST;
+            let (sent, above) = (SentBody { code, data, plain_length, is_compressed, is_named }, now.max(*seen));
             let attempt = self.node.meta.propose_with_body(partition, request, draft.clone(), above, sent);
             match tokio::time::timeout_at(deadline, attempt).await.unwrap_or(Err(MetaError::Unknown { partition })) {
                 Ok(Some((outcome, volume))) => {

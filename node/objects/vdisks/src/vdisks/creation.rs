@@ -149,7 +149,7 @@ impl Vdisks {
                 format!("{name} must name this datacenter and those for the failover: see `meridian class list`");
             return Err(invalid("class", reason));
         }
-        if class.code.zip(code).is_some_and(|(own, given)| own != given) {
+        if class.choice().zip(code).is_some_and(|(own, given)| own.named() != Some(given)) {
             return Err(invalid("replica_code", format!("the class {name} has another one")));
         }
         settings.documents.insert(DocumentKind::StorageClass, name);
@@ -175,7 +175,8 @@ impl Vdisks {
         let classes = self.buckets.classes().await?;
         if classes.named(&name).is_none() {
             let standard = classes.named(STANDARD_CLASS).map(|row| row.settings.clone()).unwrap_or_default();
-            let class = ClassSettings { code: None, datacenters: sites, layouts: Vec::new(), ..standard };
+            let class =
+                ClassSettings { code: None, is_auto: false, datacenters: sites, layouts: Vec::new(), ..standard };
             self.buckets.put_class(&name, true, false, |new| *new = class).await?;
         }
         Ok(name)

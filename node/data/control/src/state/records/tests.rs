@@ -42,6 +42,7 @@ fn rows() -> Vec<Row> {
             created: Timestamp::from_raw(200),
             filling: vec![datacenter(4)],
             is_default: true,
+            least_code: None,
         }),
         Row::Watermark(WatermarkReport {
             source: datacenter(1),

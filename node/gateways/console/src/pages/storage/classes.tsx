@@ -96,7 +96,7 @@ function compact() {
 
 const classRow = (it: Class) => [
   <strong>{it.name}</strong>,
-  it.replication ?? "of the bucket",
+  (it.replication === "auto" ? `auto, now ${it.present_code}` : it.replication) ?? "of the bucket",
   <Detailed note={it.disk_type && `on ${it.disk_type}`}>{it.datacenters?.join(", ") ?? "any"}</Detailed>,
   it.compression,
   <div class={it.effects.length ? "prose" : ""}>

@@ -75,9 +75,31 @@ fn concurrent_changes_of_a_class_do_not_undo_each_other() {
 }
 
 #[test]
+fn the_later_change_decides_the_local_copies_and_no_mirror_is_taken_away() {
+    let choices = ["auto", "100", "201", "110"].map(|text| text.parse::<meridian_types::CodeChoice>().unwrap());
+    let row = |number: usize| {
+        let mut settings = ClassSettings::default();
+        settings.choose(choices[number % 4]);
+        let (at, level) = (stamp(100 + number as u64, 1 + number as u8 / 4), meridian_types::FeatureLevel::NEWEST);
+        ClassRow::changed((STANDARD_CLASS.to_owned(), None), None, settings, at, level).unwrap()
+    };
+    for case in 0..64 {
+        let [first, second, third] = [case % 4, 4 + case / 4 % 4, 8 + case / 16].map(row);
+        let merged = first.merged(&second).merged(&third);
+        assert_eq!(merged, third.merged(&first).merged(&second));
+        assert_eq!(merged, second.merged(&third).merged(&first));
+        let mirrors = [&first, &second, &third].map(|it| it.settings.code.unwrap_or_default().other_datacenters());
+        let expected = third.settings.code.map(|it| it.with_other_datacenters(mirrors.into_iter().max().unwrap()));
+        assert_eq!(merged.settings.choice().unwrap().named(), expected);
+    }
+}
+
+#[test]
 fn classes_have_fixed_bytes() {
     let settings = ClassSettings { code: "100".parse().ok(), datacenters: [dc(1)].into(), ..on("s") };
-    let row = ClassRow::changed(("C".to_owned(), None), None, settings, stamp(300, 1)).unwrap();
+    let row =
+        ClassRow::changed(("C".to_owned(), None), None, settings, stamp(300, 1), meridian_types::FeatureLevel::NEWEST)
+            .unwrap();
     let (record, body) =
         (row.to_record(), "01430103313030010101017301000001ac02010101ac020101ac020101ac020101ac02010101ac02");
     assert_eq!(hex::encode(&record[..record.len() - 4]), format!("9801{body}"));

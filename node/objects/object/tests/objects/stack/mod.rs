@@ -86,7 +86,7 @@ impl Stack {
         let options = VolumeOptions { size_max: settings.volume_size_max };
         let volumes =
             VolumeSet::open_with(&directory.join("volumes"), RealFileSystem::new(), clock.clone(), options).unwrap();
-        let code = ReplicaCode::NONE;
+        let code = meridian_control::ConfiguredCode::Named(ReplicaCode::NONE);
         let control_config = ControlConfig {
             datacenter: here(),
             datacenter_name: "dc-a".parse().unwrap(),
