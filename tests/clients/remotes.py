@@ -27,7 +27,8 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
 
     def forward(self):
         body, mode = self.rfile.read(int(self.headers.get("content-length", 0))), self.server.mode
-        self.server.requests.append((self.command, self.path))
+        if not self.path.endswith("/.meridian-probe/missing"):  # Nodes send these at any time.
+            self.server.requests.append((self.command, self.path))
         if mode == "down" or len(body) < int(self.headers.get("content-length", 0)):
             raise ConnectionAbortedError
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.server.target, timeout=120)) as store:

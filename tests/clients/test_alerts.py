@@ -91,8 +91,8 @@ def test_each_of_ten_faults_raises_an_alert_that_names_it(tmp_path):
         nodes.cli("replication", "verify", "--now", "--bytes", codes=(1,))
         shutil.rmtree(tmp_path / "disk")
         nodes.kill("dc-b-3")
-        prometheus.wait("dc-a", "certificate-expires", "kms-fails", "sign-on-fails", "worker-fails")
-        prometheus.wait("dc-a", "events-undelivered", "data-damaged", "disk-failed")
+        prometheus.wait("dc-a", "certificate-expires", "kms-fails", "sign-on-fails", "audit-fails")
+        prometheus.wait("dc-a", "webhook-fails", "events-undelivered", "data-damaged", "disk-failed")
         prometheus.wait("dc-b", "node-down")
         status = nodes.cli("status", codes=(1,))
         assert "LDAP" in status and oidc.url in status and "audit trail" in status

@@ -4,11 +4,13 @@ import json
 import shutil
 import signal
 import subprocess
+import time
+import tomllib
 
 import pytest
 import requests
 from nodes import Nodes, eventually, raises
-from services import Provider, Vault
+from services import Provider, Vault, certificate
 
 
 def checks(nodes):
@@ -66,7 +68,7 @@ def test_checks_of_nodes_end_with_their_causes(tmp_path, monkeypatch):
             nodes.cli("secrets", "rotate", "certificates")
         shutil.rmtree(tmp_path / "audit")
         nodes.client().create_bucket(Bucket="files")
-        with raises(nodes.directory, ["worker-fails"]):
+        with raises(nodes.directory, ["audit-fails"]):
             (tmp_path / "audit").mkdir()
         nodes.kill("dc-a-3")
         with monkeypatch.context() as patch:
@@ -75,6 +77,24 @@ def test_checks_of_nodes_end_with_their_causes(tmp_path, monkeypatch):
         with raises(nodes.directory, ["versions-differ"]):
             nodes.kill("dc-a-3")
             nodes.start("dc-a-3")
+
+
+@pytest.mark.integration
+def test_the_end_of_a_certificate_in_the_chain_for_clients_is_announced(tmp_path, monkeypatch):
+    with Nodes(tmp_path, "--datacenters", 1, "--tls") as nodes:
+        monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(nodes.directory / "ca/ca.pem"))
+        nodes.start()
+        eventually(lambda: not checks(nodes))
+        home = nodes.home("dc-a-1")
+        chain = home / tomllib.loads((home / "node.toml").read_text())["client_tls"]["certificate"]
+        own = chain.read_text()
+        chain.write_text(own + certificate(tmp_path / "short")[0].read_text())
+        with raises(nodes.directory, ["certificate-expires"]):
+            assert f"certificate 2 in {chain} expires in 47h" in checks(nodes)["certificate-expires"]["text"]
+            metrics = requests.get(nodes.nodes["dc-a-1"]["rest"] + "/metrics", timeout=60).text
+            expiry = metrics.split("\nmeridian_client_certificate_expiry_seconds ")[1].split()[0]
+            assert float(expiry) - time.time() == pytest.approx(2 * 86400, abs=600)
+            chain.write_text(own)
 
 
 @pytest.mark.integration

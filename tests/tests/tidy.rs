@@ -6,6 +6,8 @@ mod cycles;
 mod dependencies;
 #[path = "tidy/layout.rs"]
 mod layout;
+#[path = "tidy/outside.rs"]
+mod outside;
 #[path = "tidy/pages.rs"]
 mod pages;
 #[path = "tidy/refusals.rs"]

@@ -128,7 +128,7 @@ impl Cloud {
         self.state().bucket(bucket).remove(key);
     }
 
-    /// The number of requests with this method so far, also of failed ones.
+    /// The number of requests with this method so far, also of failed ones, but without the periodic probes.
     pub fn requests(&self, method: &str) -> usize {
         self.state().requests.get(method).copied().unwrap_or(0)
     }
@@ -166,7 +166,8 @@ impl State {
         if self.spoiled_size.take_if(|size| body.len() >= *size).is_some() {
             body = body.iter().enumerate().map(|(at, byte)| byte ^ u8::from(at == body.len() / 2)).collect();
         }
-        *self.requests.entry(head.method.to_string()).or_default() += 1;
+        let is_periodic = head.uri.path().ends_with("/.meridian-probe/missing");
+        *self.requests.entry(head.method.to_string()).or_default() += usize::from(!is_periodic);
         ensure!(self.mode != Mode::Down);
         if header(head, "authorization").is_none_or(|text| self.revoked.iter().any(|key| text.contains(key))) {
             return error(403, "InvalidAccessKeyId");

@@ -17,6 +17,7 @@ mod leases;
 mod links;
 mod nodes;
 mod objects;
+mod outside;
 mod protection;
 mod reclaim;
 mod remotes;
@@ -76,6 +77,7 @@ pub fn all() -> Vec<Scenario> {
         kinds::all,
         layouts::all,
         objects::all,
+        outside::all,
         protection::all,
         protection::recovery::all,
         protection::health::all,

@@ -178,7 +178,11 @@ async fn each_datacenter_reports_the_changes_that_it_accepted_to_the_webhook() -
         shown.is_ok_and(|(rule, code)| rule["waiting"] == 20 && !rule["problem"].is_null() && code == Some(1))
     };
     wait_until("the backlog is shown", DEADLINE, waits).await?;
-    cluster.wait_for_failing_worker("dc-a", Some("webhook orders")).await?;
+    let is_check = async || {
+        let shown = cluster.cli(&["status", "--endpoint", &cluster.rest("dc-a")]);
+        shown.is_ok_and(|it| String::from_utf8_lossy(&it.stdout).contains("the webhook orders: the receiver responded"))
+    };
+    wait_until("the webhook is a health check", DEADLINE, is_check).await?;
     let (_, metrics) = cluster.get("dc-a", "/metrics").await?;
     ensure!(metrics.contains("meridian_events_failed_requests_total{webhook=\"orders\"}"), "{metrics}");
 

@@ -20,7 +20,7 @@ pub fn all() -> Vec<Scenario> {
 
 /// Fills the other store, and starts the import, which takes about 15 seconds. With versioning, an object that is
 /// imported twice shows up as a second version.
-async fn begin(scene: Scene<'_>) -> Result<Node> {
+pub(super) async fn begin(scene: Scene<'_>) -> Result<Node> {
     let source = scene.start_other_store().await?;
     let versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
     let bucket = [Request::s3("PUT", "/bucket"), Request::s3("PUT", "/bucket?versioning").document(versioning)];
@@ -40,7 +40,7 @@ async fn versions(scene: Scene<'_>, node: &Node) -> Result<Vec<[String; 4]>> {
 }
 
 /// Ends the import, switches the other store off, and compares the two.
-async fn cut_over(scene: Scene<'_>, place: &str, source: &Node) -> Result<()> {
+pub(super) async fn cut_over(scene: Scene<'_>, place: &str, source: &Node) -> Result<()> {
     scene.run(place, "import cut-over old").await?;
     let (expected, status) = (versions(scene, source).await?, scene.json(place, "import status old").await);
     ensure!(status["errors"] == 0, "{status}");

@@ -6,7 +6,7 @@ use meridian_index::{BucketKind, Capability};
 
 use super::backups::TO;
 use super::scene::{Scene, pass};
-use super::webhooks::WEBHOOKS;
+use super::webhooks::{WEBHOOKS, accept_orders};
 use super::{Scenario, scenario, shape};
 use crate::cluster::{Node, key_options};
 use crate::requests::Request;
@@ -132,7 +132,7 @@ impl Trial<'_> {
                 let rule = "<AllowedOrigin>*</AllowedOrigin><AllowedMethod>GET</AllowedMethod>";
                 vec![setting("cors", &format!("<CORSConfiguration><CORSRule>{rule}</CORSRule></CORSConfiguration>"))]
             }
-            Capability::Notifications => return command(format!("bucket events add {bucket} silent --prefix none")),
+            Capability::Notifications => return command(format!("bucket events add {bucket} orders --prefix none")),
             Capability::ReplicaCode => return command(format!("bucket set {bucket} --replication 000")),
             Capability::DefaultClass => return command(format!("bucket set {bucket} --class OTHER")),
             Capability::DefaultEncryption => {
@@ -197,6 +197,7 @@ impl Trial<'_> {
 async fn every_kind_with_every_capability(scene: Scene<'_>) -> Result<()> {
     let webhooks = toml::from_str::<toml::Table>(WEBHOOKS)?;
     scene.node("dc-a").machine.configure(|file| file.extend(webhooks))?;
+    accept_orders().await?;
     let trial = Trial { scene, source: scene.start_other_store().await? };
     scene.begin().await?;
     scene.add_remote().await?;

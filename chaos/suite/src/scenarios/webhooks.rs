@@ -64,6 +64,12 @@ impl Receiver {
     }
 }
 
+/// Lets the webhook `orders` accept all events until the run ends.
+pub(super) async fn accept_orders() -> Result<()> {
+    spawn_local(Rc::<Receiver>::default().serve(TcpListener::bind("127.0.0.1:8000".parse()?).await?));
+    Ok(())
+}
+
 /// Each node is killed once while a client writes. One webhook fails for a while, and the other never responds.
 async fn events_while_leaders_change(scene: Scene<'_>) -> Result<()> {
     let (receiver, webhooks) = (Rc::<Receiver>::default(), toml::from_str::<toml::Table>(WEBHOOKS)?);

@@ -124,9 +124,16 @@ impl Events {
         workers.run("events", |health| deliveries.run(health));
     }
 
-    /// The webhooks of this node.
-    pub fn watched_webhooks(&self) -> Vec<Watched> {
-        self.inner.webhooks.values().map(Webhook::watched).collect()
+    /// The webhooks of this node that a rule names.
+    ///
+    /// # Errors
+    /// The catalog can't be read.
+    #[boxed]
+    pub async fn watched_webhooks(&self) -> Result<Vec<Watched>, EventsError> {
+        let Inner { meta, webhooks, .. } = &*self.inner;
+        let rules = if webhooks.is_empty() { Rules::new() } else { read_rules(meta).await? };
+        let names: BTreeSet<&String> = rules.values().map(|(_, rule)| &rule.webhook).collect();
+        Ok(names.into_iter().filter_map(|name| webhooks.get(name)).map(Webhook::watched).collect())
     }
 
     /// The metrics of each webhook, keyed by the webhook's name. They cover the partitions that this node leads.

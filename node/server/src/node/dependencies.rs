@@ -13,7 +13,7 @@ use meridian_backup::watched_remotes;
 use meridian_env::{ClockError, HybridClock};
 use meridian_import::Imports;
 use meridian_maintenance::CheckKind;
-use meridian_object::{ObjectError, Objects};
+use meridian_object::Objects;
 use meridian_outside::{Dependency, DependencyKind, Pace, Watched};
 use meridian_workers::{Next, WorkError, Worker, Workers};
 use tokio::time::{Instant, timeout};
@@ -100,7 +100,7 @@ impl DependencyWatch {
         }
     }
 
-    async fn list(&self, kind: DependencyKind) -> Result<Vec<Watched>, ObjectError> {
+    async fn list(&self, kind: DependencyKind) -> Result<Vec<Watched>, WorkError> {
         let clock = Arc::clone(&self.view.storage.clock);
         Ok(match kind {
             DependencyKind::Certificate if self.ports.tls.is_none() => Vec::new(),
@@ -114,7 +114,7 @@ impl DependencyWatch {
             DependencyKind::Kms => Vec::from_iter(self.objects.watched_kms()),
             DependencyKind::SignOn => self.objects.accounts().watched_sign_on().await?,
             DependencyKind::Audit => Vec::from_iter(self.ports.audit.as_ref().map(|audit| audit.watched())),
-            DependencyKind::Webhook => self.view.events.watched_webhooks(),
+            DependencyKind::Webhook => self.view.events.watched_webhooks().await?,
             DependencyKind::Remote => watched_remotes(&self.objects).await?,
             DependencyKind::ImportSource => self.imports.watched_sources().await?,
         })
