@@ -99,7 +99,10 @@ pub enum Tolerated {
 }
 
 /// A lower bound for the number of domains that must fail before these intact `files` can't deliver their volume.
-fn failures_needed<D: Ord + Copy>(files: &[&(FileHolder, ReportedFile)], domain: impl Fn(FileHolder) -> D) -> usize {
+pub(crate) fn failures_needed<D: Ord + Copy>(
+    files: &[&(FileHolder, ReportedFile)],
+    domain: impl Fn(FileHolder) -> D,
+) -> usize {
     let wholes = files.iter().filter(|(_, file)| file.segment.is_none());
     let mut counted: BTreeSet<D> = wholes.map(|(holder, _)| domain(*holder)).collect();
     let mut failures = counted.len();
@@ -146,10 +149,9 @@ impl FileCensus {
         Some((length, Tolerated::Losses { nodes: nodes.saturating_sub(1), datacenters: datacenters.saturating_sub(1) }))
     }
 
-    /// Whether a file of `volume` is without bytes that it has had.
     #[must_use]
-    pub fn has_lost_file(&self, volume: VolumeId) -> bool {
-        self.files(volume).any(|(_, file)| file.has_lost_bytes)
+    pub fn has_reported(&self, datacenter: DatacenterId) -> bool {
+        self.reporters.contains(&datacenter)
     }
 
     /// Adds the files of all nodes of `datacenter`. Call it once for each datacenter.
@@ -258,7 +260,7 @@ impl FileCensus {
         self.files(volume).filter(|(_, file)| file.segment.is_none())
     }
 
-    fn files(&self, volume: VolumeId) -> impl Iterator<Item = &(FileHolder, ReportedFile)> {
+    pub(crate) fn files(&self, volume: VolumeId) -> impl Iterator<Item = &(FileHolder, ReportedFile)> {
         self.volumes.get(&volume).into_iter().flatten()
     }
 

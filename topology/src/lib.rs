@@ -23,6 +23,7 @@ mod recovery;
 mod removal;
 mod repair;
 mod shape;
+mod shortage;
 mod survival;
 mod tree;
 mod verification;
@@ -54,6 +55,7 @@ pub use repair::{
     ReplacedFile, RunningCopy, Standing, plan_repair,
 };
 pub use shape::{auto_code, check_fit, writes_without_any_node};
+pub use shortage::{Missing, Shortage, WantedFiles};
 pub use survival::Survival;
 pub use tree::{Datacenter, Node, Rack, Tree};
 pub use verification::{FileToVerify, VerifyRound, VerifyStep};

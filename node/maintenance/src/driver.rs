@@ -12,7 +12,7 @@ use meridian_workers::Workers;
 
 use crate::comparison::{CompareConfig, ComparisonService, ComparisonState, ComparisonWorker, Comparisons};
 use crate::disks::Disks;
-use crate::health::HealthLog;
+use crate::health::{HealthLog, Surveys};
 use crate::layouts::Conversions;
 use crate::needle_objects::NeedleObjects;
 use crate::reclaim::{Reclaim, ReclaimFigures};
@@ -30,6 +30,7 @@ pub struct Maintenance {
     pub disks: Arc<Disks>,
     pub conversions: Arc<Conversions>,
     pub health: Arc<HealthLog>,
+    pub surveys: Arc<Surveys>,
     pub sweep: Arc<UnusedNeedles>,
 }
 
@@ -110,6 +111,7 @@ impl Maintenance {
             conversions,
             sweep,
             health: Arc::new(HealthLog(Arc::clone(local))),
+            surveys: Arc::new(Surveys { local: Arc::clone(local), reporter: Arc::clone(reporter) }),
         }
     }
 }

@@ -4,6 +4,8 @@
 //! Invariant: the stored record never hides a check. A node reports what it finds now, and only adds times from here.
 
 mod check;
+mod survey;
+mod surveys;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,6 +16,8 @@ use meridian_replication::{Local, in_words};
 use serde::{Deserialize, Serialize};
 
 pub use self::check::CheckKind;
+pub use self::survey::Survey;
+pub use self::surveys::Surveys;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 const EVENT_AGE_MS_MAX: u64 = 30 * DAY_MS;
@@ -134,7 +138,7 @@ impl HealthLog {
         let mut checks = present.checks.clone();
         // It records a check only after some seconds.
         let down = other.nodes_registered.saturating_sub(other.nodes_live);
-        if down > 0 && checks.iter().all(|check| check.id != CheckKind::NodeDown.id()) {
+        if down > 0 && checks.iter().chain(&seen).all(|check| check.id != CheckKind::NodeDown.id()) {
             let (name, step) = (&other.name, "see `meridian status` in that datacenter");
             seen.push(CheckKind::NodeDown.of(name, format!("{down} nodes of {name} do not respond"), step));
         }

@@ -28,7 +28,7 @@ mod unused_needles;
 pub use comparison::{CompareConfig, ComparisonService, Comparisons};
 pub use disks::{DiskRefusal, Disks, check_disk_tag, is_disk_full};
 pub use driver::{Maintenance, MaintenanceConfig};
-pub use health::{CheckKind, HealthLog};
+pub use health::{CheckKind, HealthLog, Survey, Surveys};
 pub use layouts::{Conversions, tier_estimate};
 pub use reclaim::ReclaimFigures;
 pub use repair::Repair;

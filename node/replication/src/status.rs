@@ -116,6 +116,11 @@ impl Inspection {
 
     /// Requests the reports of all members and combines them, including this datacenter's.
     pub async fn status(&self) -> ReplicationStatus {
+        self.status_with_files().await.0
+    }
+
+    /// Also returns the files in these reports.
+    pub async fn status_with_files(&self) -> (ReplicationStatus, FileCensus) {
         let requests = self.peers.sources().all().into_iter().map(|source| async move {
             let has_response = self.peers.request_report(&source, SCREEN_WAIT, FileRequest::Current).await;
             let reachability = Reachability::of(has_response, source.responds());
@@ -125,7 +130,9 @@ impl Inspection {
         let mut reports: BTreeMap<DatacenterId, Reported> = join_all(requests).await.into_iter().collect();
         let (reply, files) = self.reporter.report_with_files().await;
         reports.insert(self.local.own(), Reported { reply, files: Some(files), reachability: Reachability::InTime });
-        self.screen(&reports)
+        let census = census_of(reports.iter().map(|(id, reported)| (*id, &reported.reply, reported.files.as_ref())))
+            .unwrap_or_default();
+        (self.screen(&reports, &census), census)
     }
 
     /// The current time of a datacenter's clock, as far as this node knows.
@@ -163,7 +170,7 @@ impl Inspection {
         }
     }
 
-    fn screen(&self, reports: &BTreeMap<DatacenterId, Reported>) -> ReplicationStatus {
+    fn screen(&self, reports: &BTreeMap<DatacenterId, Reported>, census: &FileCensus) -> ReplicationStatus {
         let mut lag = Vec::new();
         let mut links = Vec::new();
         for (to, reported) in reports {
@@ -186,9 +193,7 @@ impl Inspection {
         }
         let asked = self.local.config.datacenter_name.to_string();
         let (mut verdict, mut summary) = verdict(&asked, &links);
-        let census = census_of(reports.iter().map(|(id, reported)| (*id, &reported.reply, reported.files.as_ref())))
-            .unwrap_or_default();
-        let exposure: Vec<Exposure> = reports.keys().filter_map(|id| self.exposure(*id, reports, &census)).collect();
+        let exposure: Vec<Exposure> = reports.keys().filter_map(|id| self.exposure(*id, reports, census)).collect();
         let unreadable_bytes = census.unreadable_without(|_| false).iter().map(|shortfall| shortfall.bytes).sum();
         match missing_copies(unreadable_bytes, &exposure) {
             Some((health, text)) if health > verdict => {

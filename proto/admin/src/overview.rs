@@ -14,7 +14,7 @@ use crate::disks::NodeDisks;
 use crate::jobs::JobReport;
 use crate::layouts::{LayoutSummary, NodeLayouts};
 use crate::nodes::NodeListing;
-use crate::status::{Check, HealthEvent, Readiness};
+use crate::status::{Check, HealthEvent, Notice, Readiness};
 use crate::volumes::{RepairListing, VolumeSummary};
 
 /// Selects a page of a list that is ordered by name. The name of its last entry is `after` of the next page.
@@ -63,6 +63,8 @@ pub struct Overview {
     pub checks: Vec<Check>,
     /// The number of checks that are not muted, including those that are not listed.
     pub open_checks: u64,
+    #[serde(default)]
+    pub notices: Vec<Notice>,
     pub datacenters: BTreeMap<String, DatacenterSummary>,
     /// The datacenters that did not respond, with the reasons.
     pub silent: BTreeMap<String, String>,

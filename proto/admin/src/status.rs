@@ -49,6 +49,9 @@ pub struct Status {
     /// What is wrong in the whole cluster, the errors first.
     #[serde(default)]
     pub checks: Vec<Check>,
+    /// The losses that the hardware of the cluster can't survive. They are no faults.
+    #[serde(default)]
+    pub notices: Vec<Notice>,
     /// The id of the node that leads the control group.
     pub control_leader: Option<u32>,
     pub nodes: Vec<NodeSummary>,
@@ -213,6 +216,16 @@ pub struct Check {
     pub muted_until_unix_ms: Option<u64>,
     /// For a datacenter that does not respond: the age of its last report, in milliseconds.
     pub age_ms: Option<u64>,
+}
+
+/// A limit of the hardware, which no repair ends. It changes no exit code. Field names are part of the API.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Notice {
+    /// `one-disk` or `shared-drive`.
+    pub id: String,
+    pub datacenter: String,
+    pub text: String,
+    pub next_step: String,
 }
 
 impl Check {

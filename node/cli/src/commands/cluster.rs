@@ -5,7 +5,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use meridian_admin_api::{AdminApi, Check, NodeSummary, Readiness, Status, Vdisk, VerificationListing, calls, decoded};
+use meridian_admin_api::{
+    AdminApi, Check, NodeSummary, Notice, Readiness, Status, Vdisk, VerificationListing, calls, decoded,
+};
 use meridian_admin_client::drill::time;
 use meridian_env::{Clock, SystemClock};
 use meridian_server::UsageError;
@@ -125,6 +127,9 @@ pub async fn status(connection: &ConnectionArgs, details: bool) -> Result<ExitCo
     let now_ms = SystemClock::new().wall().unix_ms();
     let checks: Vec<String> = status.checks.iter().map(|check| health::lines(check, now_ms)).collect();
     say(if checks.is_empty() { "No health check shows a problem.\n".to_owned() } else { checks.join("\n") + "\n" })?;
+    for Notice { id, datacenter, text, next_step } in &status.notices {
+        say(format!("notice  {id} ({datacenter}): {text}\n        next: {next_step}\n"))?;
+    }
     print_rows(&status.nodes, &["NODE", "RACK", "S3", "REST", "BOOTS", "GOSSIP", "FREE"], |node| {
         let NodeSummary { name, rack, s3, rest, boot_counter, gossip, free_bytes, .. } = node.clone();
         let free = free_bytes.map_or_else(|| "?".to_owned(), short_bytes);

@@ -41,6 +41,7 @@ kinds! {
     DiskFillsUp "disk-fills-up" Warning "a-disk-is-full",
     WritesRefused "writes-refused" Error "a-disk-is-full",
     CopiesMissing "copies-missing" Warning "protection-is-missing",
+    TooFewCopies "too-few-copies" Warning "protection-is-missing",
     MirrorsMissing "mirrors-missing" Warning "protection-is-missing",
     MirrorsFilling "mirrors-filling" Warning "protection-is-missing",
     SegmentsMissing "segments-missing" Warning "protection-is-missing",

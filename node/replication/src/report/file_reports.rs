@@ -231,6 +231,12 @@ impl Reporter {
         }
     }
 
+    /// The files that can be read now in this datacenter.
+    pub async fn own_files(&self) -> FileCensus {
+        let (report, files) = self.report_with_files().await;
+        census_of([(self.local.own(), &report, Some(&files))].into_iter()).unwrap_or_default()
+    }
+
     /// The files that can be read now: those of this datacenter, and of the others that respond within
     /// `deadline`. `None` if one of them has not listed its files.
     pub async fn reachable_files(&self, deadline: Duration) -> Option<FileCensus> {

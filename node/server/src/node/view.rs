@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 use meridian_admin_api::{
     AccessExplanation, AccessQuestion, FullCopyProgress, LocalVolume, NodeSummary, PartitionSummary, Readiness,
-    RuleReport, SealedReport, SecretsListing, SecretsStep, ShortVolume, Status, WorkerListing,
+    RuleReport, SealedReport, SecretsListing, SecretsStep, Status, WorkerListing,
 };
 use meridian_control::{Control, DatacenterMap, NodeState, PLACEMENT_FREE_BYTES_MIN};
 use meridian_env::Room;
 use meridian_events::Events;
 use meridian_gossip::{ChitchatMembership, Membership};
-use meridian_maintenance::{CheckKind, Maintenance};
+use meridian_maintenance::Maintenance;
 use meridian_object::{BucketRow, ObjectError};
 use meridian_partitions::Meta;
 use meridian_replication::Replication;
@@ -57,9 +57,10 @@ impl View {
         let map = self.control.map()?;
         let live: BTreeSet<NodeId> = self.gossip.live().iter().map(|member| member.node).collect();
         let is_silent = |node: &NodeId| *node != self.config.member.id && !live.contains(node);
-        let groups = map.groups.partitions.iter().map(|partition| &partition.replicas).chain([&map.groups.control]);
+        let firsts = map.groups.partitions.iter().map(|group| PartitionId(group.partitions.start));
+        let groups = firsts.chain([PartitionId::CATALOG]).flat_map(|first| self.voter_sets(first, Some(&map)));
         let stuck = groups.filter(|members| members.iter().filter(|node| is_silent(node)).count() * 2 >= members.len());
-        let silent: BTreeSet<NodeId> = stuck.flatten().copied().filter(is_silent).collect();
+        let silent: BTreeSet<NodeId> = stuck.flatten().filter(is_silent).collect();
         let names = silent.iter().filter_map(|node| Some(map.node(*node)?.addresses.info.name.to_string()));
         let names = names.collect::<Vec<_>>().join(", ");
         // A node that has just started has not heard of its siblings yet.
@@ -67,15 +68,25 @@ impl View {
         (!names.is_empty()).then(|| format!("too few nodes respond to form a quorum: start {names}. {advice}"))
     }
 
+    /// The voters of a partition's group, as raft has them. A node without a replica knows only the plan.
+    fn voter_sets(&self, partition: PartitionId, map: Option<&DatacenterMap>) -> Vec<BTreeSet<NodeId>> {
+        self.meta.voter_sets(partition).unwrap_or_else(|| {
+            let planned = map.and_then(|map| match partition.is_catalog() {
+                true => Some(&map.groups.control),
+                false => Group::of(&map.groups.partitions, partition).map(|group| &group.replicas),
+            });
+            planned.into_iter().map(|voters| voters.iter().copied().collect()).collect()
+        })
+    }
+
     /// Whether a partition can be written through this node, whichever node leads it: most of its voters are in `live`,
     /// and a leader is known. Only a node with a replica knows the leader.
     fn is_writable(&self, partition: PartitionId, map: Option<&DatacenterMap>, live: &BTreeSet<NodeId>) -> bool {
-        let voters = map.and_then(|map| match partition.is_catalog() {
-            true => Some(&map.groups.control),
-            false => Group::of(&map.groups.partitions, partition).map(|group| &group.replicas),
-        });
         let runs = |node: &NodeId| *node == self.config.member.id || live.contains(node);
-        let has_quorum = voters.is_none_or(|all| all.iter().filter(|node| runs(node)).count() * 2 > all.len());
+        let has_quorum = self
+            .voter_sets(partition, map)
+            .iter()
+            .all(|all| all.iter().filter(|node| runs(node)).count() * 2 > all.len());
         has_quorum && (!self.meta.is_here(partition) || self.meta.leader(partition).is_some())
     }
 
@@ -215,32 +226,11 @@ impl NodeView for View {
                 failed: volume.failed,
             })
             .collect();
-        let name_of = |id: &NodeId| {
-            let named = self.control.nodes().into_iter().find(|node| node.id == *id);
-            named.map_or_else(|| id.to_string(), |node| node.info.name.to_string())
-        };
-        let short_volumes = self
-            .control
-            .repairs()
-            .short_volumes()
-            .into_iter()
-            .map(|(record, missed)| ShortVolume {
-                volume: record.id.get(),
-                code: record.code.to_string(),
-                sealed: record.sealed_length.is_some(),
-                without: missed.iter().map(name_of).collect(),
-            })
-            .collect();
         let Maintenance { scrub, disks, conversions, .. } = &self.maintenance;
         let (verification, disks, layouts) =
             tokio::join!(scrub.verification(), disks.list(), conversions.listing_here());
         let readiness = self.readiness();
-        let (mut checks, (short, wanted)) = (findings::of_all_nodes(self), self.control.short_partitions());
-        if short > 0 {
-            let text =
-                format!("{short} partitions have fewer than {wanted} replicas, so they survive less than the data");
-            checks.push(CheckKind::MetadataReplicasMissing.of("", text, "they get more while all nodes run"));
-        }
+        let checks = findings::of_all_nodes(self);
         Status {
             cluster: self.config.cluster_name.clone(),
             cluster_id: self.config.cluster.to_string(),
@@ -249,11 +239,12 @@ impl NodeView for View {
             node: self.config.member.name.to_string(),
             readiness,
             checks,
+            notices: Vec::new(),
             control_leader: self.control.leader().map(|(node, _)| node.0),
             nodes,
             partitions,
             volumes: Some(volumes),
-            short_volumes,
+            short_volumes: Vec::new(),
             verification,
             disks,
             layouts,

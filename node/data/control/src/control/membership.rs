@@ -195,6 +195,10 @@ impl Control {
         self.inner.placement.datacenters().all.contains(&datacenter)
     }
 
+    pub fn has_other_datacenters(&self) -> bool {
+        self.inner.placement.datacenters().all.iter().any(|id| *id != self.inner.config.datacenter)
+    }
+
     fn check_map(&self) -> Result<(), ControlError> {
         let registry = self.inner.proposing.registry();
         if registry.maps.contains_key(&self.inner.config.datacenter) {
@@ -259,14 +263,12 @@ impl Control {
                 }))
     }
 
-    /// The number of partitions with fewer replicas than their data needs, and that need.
-    pub fn short_partitions(&self) -> (usize, usize) {
+    /// How many replicas each partition needs, so that it survives what the data survives.
+    pub fn partition_replicas_wanted(&self) -> usize {
         let registry = self.inner.proposing.registry();
-        let Some(map) = registry.maps.get(&self.inner.config.datacenter) else { return (0, 0) };
-        let members = map.nodes.iter().filter(|node| node.state == NodeState::Member).count();
-        let wanted = partition_replicas_count(members, self.survives_two(&registry));
-        let short = map.groups.partitions.iter().filter(|group| group.replicas.len() < wanted);
-        (short.map(|group| group.partitions.len()).sum(), wanted)
+        let nodes = registry.maps.get(&self.inner.config.datacenter).into_iter().flat_map(|map| &map.nodes);
+        let members = nodes.filter(|node| node.state == NodeState::Member).count();
+        partition_replicas_count(members, self.survives_two(&registry))
     }
 
     /// The groups in which the nodes that `is_gone` selects leave no majority: `control`, and `partition N`.

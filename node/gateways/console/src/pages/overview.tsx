@@ -80,7 +80,8 @@ function CheckLine({ check }: { check: Check }) {
   );
 }
 
-function Health({ overview: { checks, open_checks: open }, status }: { overview: Overview; status: Status }) {
+function Health({ overview, status }: { overview: Overview; status: Status }) {
+  const { checks, open_checks: open, notices } = overview;
   const [showsAll, setShowsAll] = useState(false);
   const links = summary(status);
   const isBad =
@@ -117,6 +118,11 @@ function Health({ overview: { checks, open_checks: open }, status }: { overview:
           )}
         </ul>
       )}
+      {notices?.map((notice) => (
+        <Note key={notice.datacenter + notice.text}>
+          {notice.text}. Next: <Prose text={notice.next_step} />.
+        </Note>
+      ))}
     </>
   );
 }

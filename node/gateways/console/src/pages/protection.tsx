@@ -105,6 +105,7 @@ function missingCopies({ copies }: Schema<"VolumeListing">) {
   const missing = copies.filter(
     (copy) => copy.length === null || (copy.live !== true && (copy.live !== null || copy.node)),
   );
+  if (!missing.length) return "a file is incomplete, or a further copy is not made yet";
   return missing.map((copy) => (
     <div>
       {copy.node ?? "a node"} in {copy.datacenter} {reason(copy.live)}

@@ -43,14 +43,14 @@ async fn show_signer(state: AdminState, permit: Permit, Extension(signer): Exten
 }
 
 async fn overview(state: AdminState) -> Json<Overview> {
-    let (Status { cluster, mut checks, .. }, (datacenters, silent), stored) = tokio::join!(
-        super::status::examined(&state, false),
+    let (Status { cluster, mut checks, notices, .. }, (datacenters, silent), stored) = tokio::join!(
+        super::status::examined(&state, super::status::Depth::Brief),
         Relayed::Summary.everywhere(&state),
         tokio::time::timeout(CATALOG_WAIT, stored(&state)),
     );
     let open_checks = checks.iter().filter(|check| !check.is_muted()).count() as u64;
     checks.truncate(CHECKS_MAX);
-    Json(Overview { cluster, checks, open_checks, datacenters, silent, stored: stored.ok().flatten() })
+    Json(Overview { cluster, checks, open_checks, notices, datacenters, silent, stored: stored.ok().flatten() })
 }
 
 async fn stored(state: &AdminState) -> Option<Stored> {

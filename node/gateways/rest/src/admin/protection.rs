@@ -1,8 +1,9 @@
 //! What the bytes of each class survive, and how far their repair is.
 //!
 //! Invariant: the figures come from the files that running nodes report, never from a replica code (count-what-exists).
+//! A volume is short of copies exactly if the health checks count it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::Json;
@@ -13,7 +14,7 @@ use meridian_types::VolumeId;
 use super::AdminState;
 use super::handlers::{Refusal, Reply, routes};
 use super::relay::Relayed;
-use super::volumes::{is_available, summarized};
+use super::volumes::summarized;
 
 /// The most incomplete volumes, copies in progress and damaged nodes that a datacenter lists.
 const LISTED_MAX: usize = 8;
@@ -44,9 +45,12 @@ pub(super) async fn of_datacenter(state: &AdminState) -> Reply<(Classes, Datacen
         state.maintenance.conversions.listing_here(),
     );
     let census = census.ok_or_else(|| Refusal::unavailable("a datacenter has not listed its files yet"))?;
+    let shortages = state.maintenance.surveys.shortages(&census).await;
+    let short: BTreeSet<u32> = shortages.iter().map(|it| it.volume.get()).collect();
+    let is_short = |volume: &VolumeListing| short.contains(&volume.volume);
     let mut classes = Classes::new();
     for volume in volumes.iter().filter(|volume| volume.state != "dropped") {
-        if let Some(own) = of_volume(volume, &census) {
+        if let Some(own) = of_volume(volume, &census, is_short(volume)) {
             add(classes.entry(volume.class.clone()).or_default(), &own);
         }
     }
@@ -57,16 +61,15 @@ pub(super) async fn of_datacenter(state: &AdminState) -> Reply<(Classes, Datacen
     repair.verification.nodes = damaged.map(brief).collect();
     repair.verification.nodes.iter_mut().for_each(|node| node.missing_volumes.truncate(LISTED_MAX));
     repair.copies.truncate(LISTED_MAX);
-    let mut volumes = summarized(volumes);
+    let mut volumes = summarized(volumes, is_short);
     volumes.incomplete.truncate(LISTED_MAX);
     Ok(Json((classes, DatacenterRepair { repair, verified_seconds, volumes, layouts: layouts.summary })))
 }
 
 /// `None` if it is known to hold nothing.
-fn of_volume(volume: &VolumeListing, census: &FileCensus) -> Option<ClassProtection> {
+fn of_volume(volume: &VolumeListing, census: &FileCensus, is_short: bool) -> Option<ClassProtection> {
     let id = VolumeId::from_raw(volume.volume).ok()?;
     let (bytes, tolerated) = census.tolerated(id)?;
-    let is_short = census.has_lost_file(id) || !volume.copies.iter().all(is_available);
     let own = ClassProtection {
         volumes: 1,
         bytes,

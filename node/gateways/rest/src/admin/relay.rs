@@ -21,6 +21,8 @@ use super::handlers::{Refusal, Reply};
 const REPORT_DEADLINE: Duration = Duration::from_secs(8);
 const CHANGE_DEADLINE: Duration = Duration::from_secs(25);
 const NODE_DEADLINE: Duration = Duration::from_secs(3);
+/// Each status waits for this call. It covers the search for the leader of a group.
+const HEALTH_DEADLINE: Duration = Duration::from_secs(5);
 
 /// It is sent as JSON (docs/formats/wire.md).
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -29,6 +31,7 @@ pub(crate) enum Relayed {
     Nodes,
     Node(String),
     Protection,
+    Health,
     Jobs,
     Traffic(TrafficRange),
     /// This call and the next are about the called node alone.
@@ -47,6 +50,7 @@ pub(super) type Outcome<T> = Result<T, (u16, String)>;
 impl Relayed {
     fn deadline(&self) -> Duration {
         match self {
+            Self::Health => HEALTH_DEADLINE,
             Self::OwnTraffic(_) | Self::OwnWorkers => NODE_DEADLINE,
             Self::Summary | Self::Nodes | Self::Node(_) | Self::Protection | Self::Jobs | Self::Traffic(_) => {
                 REPORT_DEADLINE
@@ -70,6 +74,18 @@ impl Relayed {
         let outcome =
             outcome.ok_or_else(|| Refusal::not_found(format!("no datacenter {name}; see `meridian dc list`")));
         parsed(&outcome?.map_err(Refusal::unavailable)?)
+    }
+
+    /// Runs a call that is never refused in another datacenter. `None` if its release does not know the call, or if it
+    /// has just left the cluster.
+    pub(super) async fn if_understood<T: DeserializeOwned>(
+        self,
+        state: &AdminState,
+        name: &str,
+    ) -> Result<Option<T>, Refusal> {
+        let outcome = state.replication.relay.call_datacenter(name, self.text(), self.deadline()).await;
+        let text = outcome.transpose().map_err(Refusal::unavailable)?;
+        Ok(text.and_then(|text| parsed(&text).ok()).map(|Json(response)| response))
     }
 
     /// The responses of all datacenters by name, and the reasons of those that have given none.

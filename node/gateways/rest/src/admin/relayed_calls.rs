@@ -22,6 +22,7 @@ pub(crate) fn run(call: Relayed, state: AdminState) -> BoxFuture<'static, String
             Relayed::Nodes => written(Ok(Json(overview::nodes(&state).await))),
             Relayed::Node(name) => written(overview::node(&state, &name).await),
             Relayed::Protection => written(protection::of_datacenter(&state).await),
+            Relayed::Health => written(Ok(Json(status::of_site(&state).await))),
             Relayed::Jobs => written(jobs::of_datacenter(&state).await),
             Relayed::Traffic(range) => written(Ok(Json(traffic::of_datacenter(&state, range).await))),
             Relayed::OwnTraffic(range) => written(Ok(Json(state.traffic.report(range)))),

@@ -27,7 +27,7 @@ async fn volumes(state: AdminState) -> Json<Vec<VolumeListing>> {
 }
 
 async fn volume_summary(state: AdminState) -> Json<VolumeSummary> {
-    Json(summarized(state.replication.nodes.volumes().await))
+    Json(summarized(state.replication.nodes.volumes().await, has_unavailable_copy))
 }
 
 async fn volume_layouts(state: AdminState) -> Json<LayoutListing> {
@@ -67,12 +67,16 @@ async fn verify_volumes(state: AdminState, request: Sent<VerifyRequest>) -> Repl
     state.maintenance.scrub.verify_now(request.read()?).await.map(Json).map_err(Refusal::not_found)
 }
 
-pub(super) fn is_available(copy: &CopyListing) -> bool {
+fn has_unavailable_copy(volume: &VolumeListing) -> bool {
+    !volume.copies.iter().all(is_available)
+}
+
+fn is_available(copy: &CopyListing) -> bool {
     // Only its own datacenter knows the node of a segment.
     (copy.live == Some(true) || (copy.live.is_none() && copy.node.is_none())) && copy.length.is_some()
 }
 
-pub(super) fn summarized(volumes: Vec<VolumeListing>) -> VolumeSummary {
+pub(super) fn summarized(volumes: Vec<VolumeListing>, is_incomplete: impl Fn(&VolumeListing) -> bool) -> VolumeSummary {
     let mut summary = VolumeSummary::default();
     for volume in volumes {
         summary.volumes += 1;
@@ -87,7 +91,7 @@ pub(super) fn summarized(volumes: Vec<VolumeListing>) -> VolumeSummary {
             there.live_bytes += copy.live_bytes.unwrap_or(0);
             there.occupied_bytes += copy.occupied_bytes.unwrap_or(0);
         }
-        if !volume.copies.iter().all(is_available) {
+        if is_incomplete(&volume) {
             summary.incomplete_count += 1;
             if summary.incomplete.len() < LISTED_MAX {
                 summary.incomplete.push(volume);
@@ -132,7 +136,7 @@ mod tests {
     fn volumes_with_a_missing_copy_are_counted_and_the_first_ones_listed() {
         let whole = (0..10).map(|id| volume(id, Some(true)));
         let short = (10..10_010).map(|id| volume(id, if id % 2 == 0 { None } else { Some(false) }));
-        let summary = summarized(whole.chain(short).collect());
+        let summary = summarized(whole.chain(short).collect(), has_unavailable_copy);
         assert_eq!((summary.volumes, summary.incomplete_count, summary.incomplete.len()), (10_010, 10_000, LISTED_MAX));
         assert_eq!(summary.incomplete[0].volume, 10);
         assert_eq!(summary.states["open"], 10_010);

@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use meridian_admin_api::{
     BudgetState, Check, DatacenterStatus, DiskCondition, LagState, NodeDisks, ReplicationStatus, RuleReport, Status,
 };
-use meridian_maintenance::{CheckKind, is_disk_full};
+use meridian_maintenance::{CheckKind, Survey, is_disk_full};
+use meridian_topology::Missing;
 use meridian_types::{short_bytes, short_duration};
 
 const MONTH_MS: u64 = 31 * 24 * 3_600_000;
@@ -24,26 +25,17 @@ pub(super) struct Facts<'f> {
     pub status: &'f Status,
     pub replication: &'f ReplicationStatus,
     pub event_rules: &'f [RuleReport],
+    pub survey: &'f Survey,
 }
 
 impl Facts<'_> {
-    pub fn checks(&self) -> Vec<Check> {
-        let mut found = self.status.checks.clone();
+    /// Adds the other checks to those that `site` has `found`.
+    pub fn checks(&self, mut found: Vec<Check>) -> Vec<Check> {
         self.nodes(&mut found);
-        self.status.disks.nodes.iter().for_each(|node| disks(node, &mut found));
         self.protection(&mut found);
         self.links(&mut found);
         self.jobs(&mut found);
         found
-    }
-
-    fn down(&self) -> BTreeSet<&str> {
-        self.status
-            .nodes
-            .iter()
-            .filter(|node| node.gossip != "live" && !node.lost)
-            .map(|node| node.name.as_str())
-            .collect()
     }
 
     /// The bytes of this datacenter, and of the others, whose copy is missing in a datacenter.
@@ -53,25 +45,8 @@ impl Facts<'_> {
     }
 
     fn nodes(&self, found: &mut Vec<Check>) {
-        let (Status { nodes, short_volumes, layouts, .. }, down) = (self.status, self.down());
-        for name in &down {
-            let short = short_volumes.iter().filter(|volume| volume.without.iter().any(|it| it == name)).count();
-            let segments = layouts.summary.missing_segments;
-            let text = format!("{name} is down: {short} volumes miss its copy, and {segments} segments are missing");
-            let step = format!("start it; if it is lost, use `meridian node replace {name} NEW`");
-            found.push(CheckKind::NodeDown.of(*name, text, step));
-        }
-        // A node that gossip finds may still not respond, and its disks are then unknown.
-        for (name, reason) in self
-            .status
-            .disks
-            .silent
-            .iter()
-            .filter(|(name, _)| nodes.iter().any(|it| it.name == **name && it.gossip == "live"))
-        {
-            let text = format!("{name} has not reported on its disks: {reason}");
-            found.push(CheckKind::NodeDown.of(name, text, "read its log"));
-        }
+        let nodes = &self.status.nodes;
+        let down = down_nodes(self.status);
         let versions: BTreeSet<&str> = nodes.iter().filter_map(|node| node.version.as_deref()).collect();
         if versions.len() > 1 {
             let text = format!("the nodes run different versions: {}", Vec::from_iter(versions).join(", "));
@@ -102,28 +77,21 @@ impl Facts<'_> {
                 found.push(CheckKind::CertificateExpires.of(name, text, format!("run `{step}`")));
             }
         }
-        let stuck: Vec<&str> =
-            self.status.partitions.iter().filter(|it| !it.writable).map(|it| &*it.partition).collect();
-        if !stuck.is_empty() {
-            let text = format!("these partitions have no leader, so their keys fail: {}", stuck.join(", "));
-            found.push(CheckKind::GroupUnavailable.of("", text, "start the nodes that are down"));
-        }
     }
 
     fn protection(&self, found: &mut Vec<Check>) {
-        let (Status { layouts, verification, short_volumes, .. }, down) = (self.status, self.down());
+        let Status { layouts, verification, .. } = self.status;
         let (repair, status) = ("see `meridian repair status`", "see `meridian volume status`");
-        let short =
-            short_volumes.iter().filter(|it| it.without.iter().any(|node| !down.contains(node.as_str()))).count();
-        if short > 0 {
-            let step = format!("{repair}; if no copy is left, delete what `meridian replication verify --now` lists");
-            found.push(CheckKind::CopiesMissing.of("", format!("SHORT OF COPIES: {short} volumes"), step));
-        }
         let is_any_down =
             self.replication.datacenters.iter().any(|it| it.unreachable || it.nodes_live < it.nodes_registered);
+        let unmirrored = self.survey.short_of(Missing::Mirror).count();
+        let are_all_reported = self.replication.datacenters.iter().all(|it| !it.stale);
         if self.lost_copy_bytes() > 0 && !is_any_down {
             let (bytes, name) = (short_bytes(self.lost_copy_bytes()), &self.status.datacenter);
             let text = format!("{bytes} are only in {name}, because their other copy is missing");
+            found.push(CheckKind::MirrorsMissing.of("", text, "see `meridian replication status`"));
+        } else if unmirrored > 0 && are_all_reported && !is_any_down {
+            let text = format!("{unmirrored} volumes have lost their copy in another datacenter");
             found.push(CheckKind::MirrorsMissing.of("", text, "see `meridian replication status`"));
         }
         if self.replication.unreadable_bytes > 0 {
@@ -133,13 +101,6 @@ impl Facts<'_> {
             found.push(CheckKind::DataUnreadable.of("", text, step));
         }
         let summary = layouts.summary;
-        if summary.missing_segments > 0 && down.is_empty() {
-            found.push(CheckKind::SegmentsMissing.of(
-                "",
-                format!("SEGMENTS MISSING: {}", summary.missing_segments),
-                status,
-            ));
-        }
         if summary.crowded_volumes > 0 {
             let text =
                 format!("SEGMENTS SHARE DISKS: {} volumes survive less than their code", summary.crowded_volumes);
@@ -289,6 +250,11 @@ fn disks(NodeDisks { node, disks, missing_volumes, .. }: &NodeDisks, found: &mut
             found.push(CheckKind::DiskFull.of(&subject, format!("{subject} is full"), "add a disk, or delete objects"));
         }
     }
+}
+
+/// The names of the nodes that gossip misses, and that are not declared lost.
+pub(super) fn down_nodes(status: &Status) -> BTreeSet<&str> {
+    status.nodes.iter().filter(|node| node.gossip != "live" && !node.lost).map(|node| node.name.as_str()).collect()
 }
 
 /// The checks of the disks of these nodes.

@@ -12,7 +12,7 @@ use meridian_workers::{Next, WorkError, Worker};
 use metrics::Label;
 use tokio::time::Instant;
 
-use super::examined;
+use super::{Depth, examined};
 use crate::NodeMetrics;
 use crate::admin::AdminState;
 
@@ -50,7 +50,7 @@ impl HealthWatch {
     /// The checks of this datacenter that are recorded already, or have lasted for `CALM_PAUSE`.
     async fn lasting(&mut self) -> Vec<Check> {
         let began = Instant::now();
-        let status = examined(&self.state, true).await;
+        let status = examined(&self.state, Depth::OwnDatacenter).await;
         let own = status.checks.into_iter().filter(|check| check.datacenter == status.datacenter);
         let since = |check: &Check| self.seen.iter().find(|(it, _)| it.is_same(check)).map_or(began, |(_, at)| *at);
         self.seen = own.map(|check| (check.clone(), since(&check))).collect();
