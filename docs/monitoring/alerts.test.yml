@@ -209,6 +209,7 @@ tests:
         values: 0.2x100
       - {series: 'meridian_clock_offset_seconds{datacenter="dc-b",instance="b1",source="dc-a"}', values: -0.4x100}
       - {series: 'meridian_certificate_expiry_seconds{datacenter="dc-a",instance="a1"}', values: 500000x100}
+      - {series: 'meridian_client_certificate_expiry_seconds{datacenter="dc-a",instance="a1"}', values: 500000x100}
       - {series: 'meridian_damaged_ranges{datacenter="dc-a",instance="a1"}', values: 1x100}
       - {series: 'meridian_verification_repaired_total{datacenter="dc-a",instance="a1"}', values: 0x10 1x90}
       - {series: 'meridian_verification_oldest_seconds{datacenter="dc-a",instance="a1"}', values: 3000000x100}
@@ -233,6 +234,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="MeridianCertificateExpires"}', value: 1}
           - {labels: '{alertname="MeridianCertificateExpiresSoon"}', value: 1}
+          - {labels: '{alertname="MeridianClientCertificateExpiresSoon"}', value: 1}
           - {labels: '{alertname="MeridianClockWrong"}', value: 1}
           - {labels: '{alertname="MeridianDataDamaged"}', value: 1}
           - {labels: '{alertname="MeridianDiskChangesData"}', value: 1}

@@ -68,6 +68,15 @@ groups:
             The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}. Then other nodes
             refuse it
           runbook: docs/secrets.md#secrets-and-certificates
+      - alert: MeridianClientCertificateExpiresSoon
+        expr: meridian_client_certificate_expiry_seconds - time() < 7 * 86400
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            A certificate for the clients of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}. Then
+            they refuse it
+          runbook: docs/deploy.md#certificates-for-clients
 
   - name: meridian-replication
     rules:

@@ -242,6 +242,7 @@ def test_every_alert_has_a_test_and_a_runbook_that_exists():
 
 def test_every_metric_of_the_rules_and_the_dashboard_exists(healthy):
     known = {series.partition("{")[0] for series in healthy}
+    known.add("meridian_client_certificate_expiry_seconds")  # Only with TLS for clients: test_health.py reads it.
     rules = re.findall(r"^ +expr: (\|\n(?: {10}.*\n)+|.*)", (MONITORING / "alerts.yml").read_text(), re.MULTILINE)
     named = {name for text in [*rules, *(query for _, query in expressions())] for name in NAME.findall(text)}
     assert len(named) > 20 and not named - known, named - known
