@@ -83,6 +83,7 @@ def test_a_disk_is_managed_with_buttons_from_its_creation_to_its_deletion(browse
         has_the_first_write("copy")
         near.open("Virtual disks")
         submit(near, "Delete", "Delete", {}, near.row("before"))
+        submit(near, "Delete", "Delete", {}, near.row("undo-"))
         assert nodes.admin("GET", "vdisk-snapshots").json() == []
         for one in near, far:
             one.context.close()

@@ -113,7 +113,7 @@ def test_snapshots_clones_and_restores_keep_their_own_contents(vdisks, disk):
     vdisks.attach("of-past").io("read -P 1 0 1M", "write -P 3 0 4k", "write -P 3 127M 1M")
     vdisks.fails("restore", disk, "--to", "before")
     attached.stop()
-    vdisks.run("restore", disk, "--to", "before")
+    vdisks.run("restore", disk, "--to", "before", "--no-snapshot")
     restored = vdisks.attach(disk)
     restored.io("read -P 1 0 1M", "read -P 0 1M 1M")
     restored.stop()
@@ -121,6 +121,40 @@ def test_snapshots_clones_and_restores_keep_their_own_contents(vdisks, disk):
     vdisks.run("snapshot", "delete", disk, "before")
     vdisks.run("delete", disk)
     vdisks.attach("of-present", "--read-only").io("read -P 2 0 2M")
+
+
+def test_a_restore_can_be_undone_and_a_window_has_every_moment(vdisks, disk, tmp_path):
+    def use(name, *commands, options=()):
+        attached = vdisks.attach(name, *options)
+        attached.io(*commands)
+        attached.stop()
+
+    def snapshots():
+        return [found["name"] for found in vdisks.run("snapshot", "list", disk)]
+
+    vdisks.run("set", disk, "--history", "1d")
+    attached = vdisks.attach(disk)
+    attached.io("write -P 1 0 4k")
+    # The time of a snapshot lies between the two writes. Only the window keeps it afterwards.
+    unix_ms = vdisks.run("snapshot", "create", disk, "clock")["created_unix_ms"]
+    vdisks.run("snapshot", "delete", disk, "clock")
+    good = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(unix_ms // 1000)) + f".{unix_ms % 1000:03}Z"
+    attached.io("write -P 2 0 4k")
+    assert "attached" in vdisks.fails("restore", disk, "--to", good)
+    attached.stop()
+    assert "history of the bucket begins" in vdisks.fails("restore", disk, "--to", "2025-01-01T00:00:00Z")
+    use(disk, "read -P 1 0 4k", options=["--snapshot", good])
+    vdisks.run("clone", disk, "of-a-time", "--snapshot", good)
+    use("of-a-time", "read -P 1 0 4k")
+    vdisks.run("export", disk, tmp_path / "good", "--snapshot", good)
+    assert (tmp_path / "good").read_bytes()[:4097] == bytes([1]) * 4096 + bytes(1)
+    assert snapshots() == [], "refusals and reads leave no snapshot"
+
+    undo = vdisks.run("restore", disk, "--to", good)["undo"]
+    use(disk, "read -P 1 0 4k")
+    assert [name.split("-")[0] for name in snapshots()] == ["at", "undo"]
+    assert vdisks.run("restore", disk, "--to", undo)["undo"] != undo
+    use(disk, "read -P 2 0 4k")
 
 
 def test_images_stay_sparse_and_overwrite_nothing(vdisks, tmp_path):

@@ -166,7 +166,9 @@ class MeridianDriver(driver.VolumeDriver):
         path, deadline = f"vdisks/{volume.name}", time.monotonic() + REVERT_S_MAX
 
         def request():
-            return {"snapshot": snapshot.name, "if_generation": self.admin.call("GET", path)["generation"]}
+            # Cinder would never delete a snapshot that it has not taken.
+            generation = self.admin.call("GET", path)["generation"]
+            return {"snapshot": snapshot.name, "no_snapshot": True, "if_generation": generation}
 
         while self.admin.call("POST", f"{path}/restore", request)["state"] == "restoring":
             if time.monotonic() > deadline:

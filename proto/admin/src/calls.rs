@@ -378,7 +378,7 @@ calls! {
     POST "vdisks/{vdisk}/resize" resize_vdisk(vdisk) body ResizeVdisk -> Vdisk, 25 s;
     /// Clone a disk or a snapshot without copying bytes
     POST "vdisks/{vdisk}/clone" clone_vdisk(vdisk) body CloneVdisk -> Vdisk, 25 s;
-    /// Return to a snapshot; repeat while it is restoring
+    /// Return to a snapshot or a time; repeat while it is restoring
     POST "vdisks/{vdisk}/restore" restore_vdisk(vdisk) body RestoreVdisk -> Vdisk, 25 s;
     /// Make a disk from what this datacenter has
     POST "vdisks/{vdisk}/failover" fail_over_vdisk(vdisk) body NewVdiskName -> FailedOver, 25 s;
@@ -388,6 +388,8 @@ calls! {
     GET "vdisks/{vdisk}/snapshots" list_vdisk_snapshots(vdisk) -> Vec<VdiskSnapshot>, 10 s;
     /// Take a snapshot of a disk
     POST "vdisks/{vdisk}/snapshots" create_vdisk_snapshot(vdisk) body NewVdiskName -> VdiskSnapshot, 25 s;
+    /// Show a snapshot of a disk, or a time in its window
+    GET "vdisks/{vdisk}/snapshots/{snapshot}" show_vdisk_snapshot(vdisk, snapshot) -> VdiskSnapshot, 10 s;
     /// Delete a snapshot
     DELETE "vdisks/{vdisk}/snapshots/{snapshot}" delete_vdisk_snapshot(vdisk, snapshot) -> Done, 25 s;
     /// List the snapshots of all disks

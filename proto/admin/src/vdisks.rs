@@ -75,6 +75,9 @@ pub struct Vdisk {
     /// Why it could not fail over now, although it was created for that.
     #[serde(default)]
     pub unprotected: Option<String>,
+    /// Only in the response to a restore: the snapshot that has the contents from before it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undo: Option<String>,
     pub created_unix_ms: u64,
 }
 
@@ -131,6 +134,7 @@ pub struct VdiskSnapshot {
 #[serde(default, deny_unknown_fields)]
 pub struct CloneVdisk {
     pub name: String,
+    /// The name of a snapshot, or a time in the disk's window.
     pub snapshot: Option<String>,
     /// At least the size of the source, which is the default.
     pub size: Option<u64>,
@@ -157,7 +161,11 @@ pub struct ResizeVdisk {
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreVdisk {
+    /// The name of a snapshot, or a time in the disk's window, which is then kept as the snapshot `at-TIME`.
     pub snapshot: String,
+    /// Takes no snapshot of the present, so the restore can't be undone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_snapshot: bool,
     /// The request gets 503 if a later generation has begun. So it does nothing if it arrives after its repetition.
     pub if_generation: Option<u64>,
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::arguments::parse_size;
+use crate::arguments::{Limit, parse_size};
 
 #[derive(Debug, Args)]
 pub struct VdiskArgs {
@@ -43,6 +43,15 @@ pub enum VdiskCommand {
         #[arg(long, value_parser = parse_size)]
         size: u64,
     },
+    /// Give a disk a window, so that it can be restored to any moment, or cloned or read there.
+    Set {
+        /// The name or id of the disk.
+        name: String,
+        /// From now on, keep every write for this long, such as 1d. A shorter window takes effect only after the old
+        /// one has passed.
+        #[arg(long, value_name = "AGE|off", value_parser = super::snapshots::parse_window)]
+        history: Limit,
+    },
     /// Delete a detached disk. Its snapshots and clones remain.
     Delete {
         /// The name or id of the disk.
@@ -58,8 +67,8 @@ pub enum VdiskCommand {
         /// Only read. Several hosts can do so, until one attaches the disk to write.
         #[arg(long)]
         read_only: bool,
-        /// Serve this snapshot, read-only.
-        #[arg(long)]
+        /// Serve this snapshot, or this time in the disk's window, read-only.
+        #[arg(long, value_name = "MOMENT")]
         snapshot: Option<String>,
     },
     /// Take a disk from its host, like pulling its cable. To detach in order, stop `vdisk attach`.
@@ -75,13 +84,16 @@ pub enum VdiskCommand {
     /// Create, list and delete snapshots of disks.
     #[command(subcommand)]
     Snapshot(VdiskSnapshotCommand),
-    /// Set a detached disk back to a snapshot. Later writes are lost, unless another snapshot has them.
+    /// Set a detached disk back to a past moment, after a snapshot of the present with which that can be undone.
     Restore {
         /// The name or id of the disk.
         name: String,
-        /// The name of the snapshot.
-        #[arg(long, value_name = "SNAPSHOT")]
+        /// The name of a snapshot, or a time in the disk's window, such as 2026-12-31T06:37:00Z.
+        #[arg(long, value_name = "MOMENT")]
         to: String,
+        /// Take no snapshot first. Later writes are lost, unless another snapshot or the window has them.
+        #[arg(long)]
+        no_snapshot: bool,
     },
     /// Create a disk with the contents of another, without copying them.
     Clone {
@@ -89,8 +101,8 @@ pub enum VdiskCommand {
         name: String,
         /// The name of the new disk.
         new: String,
-        /// Clone this snapshot instead of the present contents.
-        #[arg(long)]
+        /// Clone this snapshot, or this time in the disk's window, instead of the present contents.
+        #[arg(long, value_name = "MOMENT")]
         snapshot: Option<String>,
         /// The size of the new disk. Default: that of the source.
         #[arg(long, value_parser = parse_size)]
@@ -131,8 +143,8 @@ pub enum VdiskCommand {
         name: String,
         /// A file that does not exist yet.
         file: PathBuf,
-        /// Export this snapshot instead of the present contents.
-        #[arg(long)]
+        /// Export this snapshot, or this time in the disk's window, instead of the present contents.
+        #[arg(long, value_name = "MOMENT")]
         snapshot: Option<String>,
         #[command(flatten)]
         data: DataArgs,

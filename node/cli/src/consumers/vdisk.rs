@@ -11,7 +11,7 @@ use anyhow::{Result, bail};
 use http::StatusCode;
 use indicatif::ProgressBar;
 use meridian_admin_api::{
-    AdminApi, CloneVdisk, DetachVdisk, MoveVdisk, NewVdisk, NewVdiskName, ResizeVdisk, Vdisk, VdiskState,
+    AdminApi, CloneVdisk, DetachVdisk, MoveVdisk, NewVdisk, NewVdiskName, ResizeVdisk, Vdisk, VdiskState, WindowRequest,
 };
 use meridian_server::UsageError;
 use meridian_types::short_bytes;
@@ -22,6 +22,7 @@ use site::Sites;
 
 use crate::arguments::ConnectionArgs;
 use crate::arguments::vdisk::{SettingsArgs, VdiskArgs, VdiskCommand, VdiskSnapshotCommand};
+use crate::commands::snapshots::summary;
 use crate::commands::time_of;
 use crate::output::{show, table};
 
@@ -42,6 +43,12 @@ async fn run(connection: &ConnectionArgs, sites: &Sites, command: VdiskCommand) 
         VdiskCommand::Show { name } => sites.of(&name).await.admin.show(&name).await?,
         VdiskCommand::Resize { name, size } => {
             sites.of(&name).await.admin.resize_vdisk(&name, &ResizeVdisk { size }).await?
+        }
+        VdiskCommand::Set { name, history } => {
+            let admin = sites.of(&name).await.admin;
+            let bucket = admin.show(&name).await?.bucket;
+            let history = admin.set_bucket_history(&bucket, &WindowRequest { window_ms: history.0 }).await?;
+            return show(connection, &history, || summary(&history));
         }
         VdiskCommand::Delete { name } => {
             let admin = sites.of(&name).await.admin;
@@ -67,8 +74,8 @@ async fn run(connection: &ConnectionArgs, sites: &Sites, command: VdiskCommand) 
             now
         }
         VdiskCommand::Snapshot(command) => return snapshot(connection, sites, command).await,
-        VdiskCommand::Restore { name, to } => {
-            spinning("restoring", sites.of(&name).await.admin.restore(&name, &to)).await?
+        VdiskCommand::Restore { name, to, no_snapshot } => {
+            spinning("restoring", sites.of(&name).await.admin.restore_with(&name, &to, no_snapshot)).await?
         }
         VdiskCommand::Clone { name, new, snapshot, size } => {
             let admin = sites.of(&name).await.admin;
@@ -212,6 +219,11 @@ fn describe(disk: &Vdisk) -> String {
         ("recovery points", Some(recovery_points(disk))),
         ("no failover", disk.unprotected.clone()),
         ("created", Some(time_of(disk.created_unix_ms))),
+        ("to undo it", disk.undo.as_ref().map(|undo| format!("meridian vdisk restore {} --to {undo}", disk.name))),
+        (
+            "to free space",
+            disk.undo.as_ref().map(|undo| format!("meridian vdisk snapshot delete {} {undo}", disk.name)),
+        ),
     ];
     lines.into_iter().filter_map(|(label, value)| Some(format!("{label:17}{}", value?))).collect::<Vec<_>>().join("\n")
 }

@@ -58,7 +58,12 @@ impl Admin {
 
     /// Returns when the disk is restored. The time grows with the number of its objects.
     pub async fn restore(&self, disk: &str, snapshot: &str) -> Result<Vdisk, AdminError> {
-        let with = |if_generation| RestoreVdisk { snapshot: snapshot.to_owned(), if_generation };
+        self.restore_with(disk, snapshot, false).await
+    }
+
+    /// Like `restore`. With `no_snapshot`, the present is not kept for an undo.
+    pub async fn restore_with(&self, disk: &str, snapshot: &str, no_snapshot: bool) -> Result<Vdisk, AdminError> {
+        let with = |if_generation| RestoreVdisk { snapshot: snapshot.to_owned(), no_snapshot, if_generation };
         loop {
             let restored =
                 self.begin_generation(disk, None, |once, seen| once.restore_vdisk(disk, &with(seen))).await?;

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use meridian_admin_api::{AdminApi, AdminError, AttachVdisk, DetachVdisk, Vdisk, VdiskQuery, VdiskState};
+use meridian_admin_api::{
+    AdminApi, AdminError, AttachVdisk, DetachVdisk, Vdisk, VdiskQuery, VdiskSnapshot, VdiskState,
+};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -134,15 +136,13 @@ impl Host {
 
     async fn open(&self, described: &Vdisk, snapshot: Option<&str>) -> Result<Disk, HostError> {
         let Vdisk { name, id, state, .. } = described;
-        let size = match snapshot {
-            Some(snapshot) => {
-                let found = self.admin.list_vdisk_snapshots(id).await?.into_iter().find(|found| found.name == snapshot);
-                let found = found.ok_or_else(|| HostError::Refused(format!("{name} has no snapshot {snapshot}")))?;
-                if let Some(reason) = found.unusable {
-                    return Err(HostError::Refused(format!("the snapshot {snapshot} can't be read: {reason}")));
-                }
-                found.size
-            }
+        let past = match snapshot {
+            Some(snapshot) => Some(self.readable_past(id, snapshot).await?),
+            None => None,
+        };
+        let snapshot = past.as_ref().map(|past| past.name.as_str());
+        let size = match &past {
+            Some(past) => past.size,
             None if matches!(state, VdiskState::Attached | VdiskState::Detached) => described.size,
             None => return Err(HostError::Refused(format!("{name} is {state:?}; finish that first").to_lowercase())),
         };
@@ -153,6 +153,19 @@ impl Host {
             disk.freeze();
         }
         Ok(disk)
+    }
+
+    /// `text` names a snapshot of the disk `id`, or a time in its window.
+    async fn readable_past(&self, id: &str, text: &str) -> Result<VdiskSnapshot, HostError> {
+        // Nodes of release 0.1.0 can only list snapshots.
+        let found = match self.admin.list_vdisk_snapshots(id).await?.into_iter().find(|found| found.name == text) {
+            Some(found) => found,
+            None => self.admin.show_vdisk_snapshot(id, text).await?,
+        };
+        match found.unusable {
+            Some(reason) => Err(HostError::Refused(format!("the snapshot {text} can't be read: {reason}"))),
+            None => Ok(found),
+        }
     }
 
     /// Finds wrong addresses and keys before another host is fenced.

@@ -3,6 +3,7 @@
 mod changes;
 mod copies;
 mod creation;
+mod restore_points;
 mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -207,6 +208,7 @@ impl Vdisks {
             },
             failover,
             unprotected,
+            undo: None,
             created_unix_ms: row.created.timestamp.unix_ms(),
         })
     }

@@ -162,22 +162,25 @@ function createSnapshot({ id: vdisk, name }: Disk) {
   );
 }
 
-function restore({ id: vdisk, name }: Named, snapshot: string) {
+/** Without a snapshot, it asks for a time in the disk's window. */
+function restore({ id: vdisk, name }: Named, snapshot?: string) {
   const fields = (
     <>
-      <p>This undoes all writes since {snapshot}. To keep them, clone the snapshot instead.</p>
+      {!snapshot && <Field label="Local time" name="time" type="datetime-local" step={1} required />}
+      <p>This undoes all writes since {snapshot ?? "that time"}. They are kept in a new snapshot, named undo-….</p>
+      <Checkbox label="Take no snapshot: these writes are lost" name="no_snapshot" />
       <Confirmation name={name} />
-      <Command text={`meridian vdisk restore ${name} --to ${snapshot}`} />
+      <Command text={`meridian vdisk restore ${name} --to ${snapshot ?? "TIME"}`} />
     </>
   );
-  const step = async () => {
-    const { generation } = await admin.get("vdisks/{vdisk}", { vdisk });
-    return (
-      (await admin.post("vdisks/{vdisk}/restore", { vdisk }, { snapshot, if_generation: generation })).state !==
-      "restoring"
-    );
-  };
-  confirm(`Restore ${name}?`, fields, "Restore", (_, work) => complete(work, step));
+  confirm(`Restore ${name}?`, fields, "Restore", (it, work) => {
+    const request = { snapshot: snapshot ?? new Date(it.time).toISOString(), no_snapshot: !!it.no_snapshot };
+    return complete(work, async () => {
+      const { generation } = await admin.get("vdisks/{vdisk}", { vdisk });
+      const disk = await admin.post("vdisks/{vdisk}/restore", { vdisk }, { ...request, if_generation: generation });
+      return disk.state !== "restoring";
+    });
+  });
 }
 
 function removeSnapshot({ id: vdisk, name }: Named, snapshot: string) {
@@ -307,6 +310,7 @@ const OneDisk = ({ vdisk, recovered }: { vdisk: string; recovered: number }) => 
         <>
           <Title text={disk.name} trail={[["All disks", address("vdisks")]]}>
             {!isAttached && offer("Delete the disk", remove, "danger")}
+            {isDetached && offer("Go back in time", (it) => restore(it), "")}
             {offer("Clone the present", clone, "")}
             {offer("New snapshot", createSnapshot, "primary")}
           </Title>

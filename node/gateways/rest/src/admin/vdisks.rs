@@ -22,6 +22,7 @@ const SHOW: &str = "s3:ListBucket";
 const CHANGE: &str = "meridian:ChangeVdisk";
 const FORK: &str = "meridian:ForkBucket";
 const READ_HISTORY: &str = "meridian:ReadHistory";
+const CREATE_SNAPSHOT: &str = "meridian:CreateSnapshot";
 const LIST_SNAPSHOTS: &str = "meridian:ListSnapshots";
 /// In policies, it stands for the bucket of a disk that has no id yet.
 const NEW_BUCKET: &str = "d--new";
@@ -39,6 +40,7 @@ impl Described for Deletion {
 routes! {
     list_vdisks create_vdisk show_vdisk delete_vdisk attach_vdisk detach_vdisk resize_vdisk clone_vdisk restore_vdisk
     fail_over_vdisk move_vdisk list_vdisk_snapshots create_vdisk_snapshot delete_vdisk_snapshot list_all_vdisk_snapshots
+    show_vdisk_snapshot
 }
 
 /// Lets `vdisks` check the recovery points of `disks` against the files of the datacenters.
@@ -195,7 +197,10 @@ async fn restore_vdisk(
 ) -> Reply<Vdisk> {
     let (vdisks, disk) = open(&state, &permit, &name, &["meridian:RestoreBucket", READ_HISTORY]).await?;
     let request = request.read_as("request")?;
-    Ok(Json(vdisks.restore(&disk, &request.snapshot, request.if_generation).await?))
+    if !request.no_snapshot || meridian_history::parse_time(&request.snapshot).is_some() {
+        permit.check(&state, &disk.row, CREATE_SNAPSHOT).await?;
+    }
+    Ok(Json(vdisks.restore(&disk, &request).await?))
 }
 
 async fn fail_over_vdisk(
@@ -228,13 +233,22 @@ async fn list_vdisk_snapshots(
     Ok(Json(vdisks.snapshots(&disk).await?))
 }
 
+async fn show_vdisk_snapshot(
+    state: AdminState,
+    permit: Permit,
+    Path((name, snapshot)): Path<(String, String)>,
+) -> Reply<VdiskSnapshot> {
+    let (vdisks, disk) = open(&state, &permit, &name, &[LIST_SNAPSHOTS]).await?;
+    Ok(Json(vdisks.snapshot_or_time(&disk, &snapshot).await?))
+}
+
 async fn create_vdisk_snapshot(
     state: AdminState,
     permit: Permit,
     Path(name): Path<String>,
     request: Sent<NewVdiskName>,
 ) -> Reply<VdiskSnapshot> {
-    let (vdisks, disk) = open(&state, &permit, &name, &["meridian:CreateSnapshot"]).await?;
+    let (vdisks, disk) = open(&state, &permit, &name, &[CREATE_SNAPSHOT]).await?;
     Ok(Json(vdisks.create_snapshot(&disk, &request.read_as("request")?.name).await?))
 }
 

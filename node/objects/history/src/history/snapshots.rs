@@ -63,6 +63,16 @@ impl History {
         self.add_locked_hold(bucket, kind, None, locked_until_unix_ms.unwrap_or(0)).await
     }
 
+    /// Makes a snapshot of a past state. `name` must be valid.
+    ///
+    /// # Errors
+    /// As `create_snapshot`.
+    #[boxed]
+    pub async fn keep_as_snapshot(&self, bucket: &BucketRow, name: &str, at: &Past) -> Result<HoldRow, ObjectError> {
+        self.check_snapshot_count(bucket, 1).await?;
+        self.add_hold(bucket, HoldKind::Snapshot { name: name.to_owned(), turn: None }, Some(at)).await
+    }
+
     /// Keeps a past state, or the present. In a new cluster, this may wait for 25 s.
     ///
     /// # Errors

@@ -6,13 +6,14 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use meridian_admin_api::{AttachVdisk, Attachment, DetachVdisk, RestoreState, Vdisk};
+use meridian_admin_api::{AttachVdisk, Attachment, DetachVdisk, RestoreState, RestoreVdisk, Vdisk};
 use meridian_boxed::boxed;
 use meridian_history::Restores;
 use meridian_object::{Buckets, ObjectError, RefusalCode, VdiskBucket, VdiskWriter};
 use meridian_types::{CausalToken, DatacenterId, Timestamp};
 use tokio::time::Instant;
 
+use super::restore_points::{target_name, undo_name};
 use super::{Reading, Vdisks, origin_of};
 use crate::descriptor::{State, conflict, invalid};
 
@@ -84,27 +85,32 @@ impl Vdisks {
         .await
     }
 
-    /// Returns a detached disk to a snapshot, and keeps its size. Repeat it while the state is `Restoring`.
-    /// `if_generation` is as in `AttachVdisk`.
+    /// Returns a detached disk to a snapshot or a time, and keeps its size. Repeat it while the state is `Restoring`.
     #[boxed]
-    pub async fn restore(
-        &self,
-        disk: &VdiskBucket,
-        snapshot: &str,
-        if_generation: Option<u64>,
-    ) -> Result<Vdisk, ObjectError> {
-        let read = until_decided(|| self.begin_restore(disk, snapshot, if_generation)).await?;
-        match self.continue_restore(disk, read, snapshot).await {
+    pub async fn restore(&self, disk: &VdiskBucket, request: &RestoreVdisk) -> Result<Vdisk, ObjectError> {
+        let name = target_name(request);
+        let read = until_decided(|| self.begin_restore(disk, request, &name)).await?;
+        let undo = undo_name(read.descriptor.generation);
+        match self.continue_restore(disk, read, &name).await {
             Ok(())
             | Err(
                 ObjectError::PreconditionFailed(_) | ObjectError::Refused { code: RefusalCode::GenerationEnded, .. },
-            ) => self.show(disk).await,
+            ) => {
+                let undo = self.history.holds_of(disk.row.id).await?.snapshot(&undo).and_then(|hold| hold.name());
+                Ok(Vdisk { undo, ..self.show(disk).await? })
+            }
             Err(error) => Err(error),
         }
     }
 
+    /// `name` is that of the snapshot to which it goes.
     #[boxed]
-    async fn begin_restore(&self, disk: &VdiskBucket, name: &str, seen: Option<u64>) -> Result<Reading, ObjectError> {
+    async fn begin_restore(
+        &self,
+        disk: &VdiskBucket,
+        request: &RestoreVdisk,
+        name: &str,
+    ) -> Result<Reading, ObjectError> {
         let (read, mut is_stuck) = (self.read_own(disk).await?, false);
         if let State::Restoring { snapshot, hold } = &read.descriptor.state {
             let holds = self.history.holds_of(disk.row.id).await?;
@@ -115,13 +121,13 @@ impl Vdisks {
             is_stuck = holds.live(*hold).is_none() || job.is_some_and(|job| job.state == RestoreState::Failed);
             is_stuck |= self.disks.rescue(&disk.row).await?.is_some();
         }
-        check_generation(disk, &read, seen)?;
-        let hold = self.snapshot_named(disk, name).await?;
-        self.read_whole(disk, &hold).await?;
+        check_generation(disk, &read, request.if_generation)?;
         let generation = self.disks.next_generation(read.descriptor.generation).await?;
-        let state = State::Restoring { snapshot: name.to_owned(), hold: hold.id };
-        let next = read.descriptor.restoring(state, generation, is_stuck)?;
-        self.write(disk, read, next, Timestamp::ZERO).await
+        // This refuses a disk that is in use, before any snapshot is taken.
+        let next = read.descriptor.restoring(State::Detached, generation, is_stuck)?;
+        let points = self.restore_points(disk, &read.descriptor, request, generation).await?;
+        let state = State::Restoring { snapshot: name.to_owned(), hold: points.target.id };
+        self.write(disk, read, next.with(state), points.undo_time).await
     }
 
     #[boxed]

@@ -4,7 +4,7 @@
 
 use meridian_admin_api::{CloneVdisk, FailedOver, Vdisk};
 use meridian_boxed::boxed;
-use meridian_history::Past;
+use meridian_history::{Past, parse_time};
 use meridian_index::query;
 use meridian_object::{HoldKind, HoldRow, Moment, ObjectError, RefusalCode, VdiskBucket};
 use meridian_types::{BucketName, DatacenterId, Timestamp};
@@ -17,7 +17,7 @@ use crate::descriptor::{Descriptor, Origin, Source, State, check_size, conflict}
 const SKEWS: u64 = 2;
 
 impl Vdisks {
-    /// Clones the present in the owning datacenter, or a snapshot in any that stores the class of the disk.
+    /// Clones the present in the owning datacenter, or a snapshot or a time in any that stores the class of the disk.
     ///
     /// # Errors
     /// `InvalidArgument` for the name or the size; `QuotaExceeded` for a thick disk.
@@ -27,12 +27,15 @@ impl Vdisks {
         let source = Source::Clone { of: request.snapshot.as_ref().map_or(id.to_string(), |at| format!("{id}@{at}")) };
         let created = match (self.existing(&name).await?, &request.snapshot) {
             (Some(disk), _) => Ok(disk),
-            (None, Some(snapshot)) => {
+            (None, Some(snapshot)) if parse_time(snapshot).is_none() => {
                 self.fork(parent, &self.snapshot_named(parent, snapshot).await?, &name, &source, size).await
             }
-            (None, None) => {
-                self.check_copyable(parent).await?;
-                let hold = self.history.add_hold(&parent.row, HoldKind::Restore, None).await?;
+            (None, time) => {
+                let past = match time {
+                    Some(time) => Some(self.read_time(parent, time).await?.1),
+                    None => self.check_copyable(parent).await.map(|()| None)?,
+                };
+                let hold = self.history.add_hold(&parent.row, HoldKind::Restore, past.as_ref()).await?;
                 let forked = self.fork(parent, &hold, &name, &source, size).await;
                 self.release(&hold).await;
                 forked

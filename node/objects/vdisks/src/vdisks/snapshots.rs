@@ -4,7 +4,7 @@
 
 use meridian_admin_api::VdiskSnapshot;
 use meridian_boxed::boxed;
-use meridian_history::Past;
+use meridian_history::{Past, compact_time, parse_time};
 use meridian_index::{RESCUE_PREFIX, query};
 use meridian_object::{HoldRow, ObjectError, RefusalCode, VdiskBucket};
 use meridian_types::PartitionId;
@@ -52,6 +52,18 @@ impl Vdisks {
         Ok(found)
     }
 
+    /// The snapshot with this name. For a time in the window, the name is the one that `BUCKET--at-NAME` takes.
+    #[boxed]
+    pub async fn snapshot_or_time(&self, disk: &VdiskBucket, text: &str) -> Result<VdiskSnapshot, ObjectError> {
+        let Some(created_unix_ms) = parse_time(text) else {
+            let found = self.snapshots(disk).await?.into_iter().find(|snapshot| snapshot.name == text);
+            return found.ok_or_else(|| no_snapshot(disk, text));
+        };
+        let size = self.read_time(disk, text).await?.0.size;
+        let name = compact_time(created_unix_ms);
+        Ok(VdiskSnapshot { name, disk: disk.row.name.to_string(), size, created_unix_ms, unusable: None })
+    }
+
     /// The disks that may have snapshots, also the deleted ones.
     #[boxed]
     pub async fn with_snapshots(&self) -> Result<Vec<VdiskBucket>, ObjectError> {
@@ -84,9 +96,7 @@ impl Vdisks {
     }
 
     pub(super) async fn snapshot_named(&self, disk: &VdiskBucket, name: &str) -> Result<HoldRow, ObjectError> {
-        let message = format!("the disk {} has no snapshot {name:?}", disk.name);
-        let found = self.history.holds_of(disk.row.id).await?.snapshot(name).cloned();
-        found.ok_or(ObjectError::Refused { code: RefusalCode::NoSuchBucket, message })
+        self.history.holds_of(disk.row.id).await?.snapshot(name).cloned().ok_or_else(|| no_snapshot(disk, name))
     }
 
     /// Checks that the present of this datacenter has every acknowledged write.
@@ -106,18 +116,32 @@ impl Vdisks {
         disk: &VdiskBucket,
         hold: &HoldRow,
     ) -> Result<(Descriptor, Past), ObjectError> {
-        let past = self.history.held_past(disk.row.id, hold.id).await?;
+        self.read_if_whole(disk, self.history.held_past(disk.row.id, hold.id).await?).await
+    }
+
+    /// Like `read_whole`, for a time in the window.
+    #[boxed]
+    pub(super) async fn read_time(&self, disk: &VdiskBucket, time: &str) -> Result<(Descriptor, Past), ObjectError> {
+        self.read_if_whole(disk, self.history.resolve_moment(&disk.row, time).await?).await
+    }
+
+    async fn read_if_whole(&self, disk: &VdiskBucket, past: Past) -> Result<(Descriptor, Past), ObjectError> {
         let then = self.read_at(disk, &past).await?;
         let rescue = self.disks.rescue(&disk.row).await?;
         let is_after_loss = rescue.is_some_and(|it| past.moment.of(then.owner) > it.moment.of(then.owner));
         if is_after_loss || !then.is_whole_at(&past.moment) {
             return Err(conflict(
                 "at that moment the disk was being created, imported, restored, moved or deleted, or it has lost \
-                 writes: use another snapshot",
+                 writes: use another snapshot or time",
             ));
         }
         Ok((then, past))
     }
+}
+
+fn no_snapshot(disk: &VdiskBucket, name: &str) -> ObjectError {
+    let message = format!("the disk {} has no snapshot {name:?}", disk.name);
+    ObjectError::Refused { code: RefusalCode::NoSuchBucket, message }
 }
 
 fn shown(disk: &VdiskBucket, hold: &HoldRow, size: u64) -> VdiskSnapshot {
