@@ -51,7 +51,7 @@ pub use policy::{LocalSet, Policy};
 pub use recovery::{LogEnd, has_majority, latest_replica, needs_restart};
 pub use removal::{Site, SiteNode, datacenters_no_longer_survived};
 pub use repair::{
-    MirrorStage, RepairBudget, RepairMirror, RepairNode, RepairStage, RepairState, RepairStep, RepairVolume,
+    Heritage, MirrorStage, RepairBudget, RepairMirror, RepairNode, RepairStage, RepairState, RepairStep, RepairVolume,
     ReplacedFile, RunningCopy, Standing, plan_repair,
 };
 pub use shape::{auto_code, check_fit, writes_without_any_node};

@@ -14,11 +14,14 @@
 //!   the live nodes can satisfy it.
 //! - The same state gives the same plan.
 
+mod spares;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::{NodeId, Planted, ReplicaCode, VolumeId};
 
+pub use self::spares::Heritage;
 use crate::FileCensus;
 
 /// The health of a node, based on how long it has been missing from gossip. Each level triggers more repair work.
@@ -138,6 +141,7 @@ pub struct RepairState {
     /// A node was added and is about to start. Transfers that are not urgent wait for this node, so that data is not
     /// copied twice.
     pub awaits_node: bool,
+    pub heritage: Option<Heritage>,
 }
 
 /// Limits for concurrent work.
@@ -190,6 +194,7 @@ pub fn plan_repair(state: &RepairState, budget: RepairBudget) -> Vec<RepairStep>
     let planner = Planner::new(state);
     let mut steps: Vec<RepairStep> = planner.seals().chain(planner.cancels()).collect();
     steps.extend(planner.moves());
+    steps.extend(planner.spare_moves(&steps, budget));
     steps.extend(planner.drops());
     steps.extend(planner.copies(budget));
     if steps.is_empty() && state.balances {
@@ -328,8 +333,13 @@ impl<'a> Planner<'a> {
         for mirror in &self.state.mirrors {
             held.entry(mirror.node).and_modify(|count| *count += 1);
         }
+        let spares = self.spares();
         let is_back = |file: &&ReplacedFile| {
-            file.whole && !file.dropped && self.takes_copies(file.node) && self.has_room(file.node)
+            file.whole
+                && !file.dropped
+                && !spares.contains_key(&file.volume)
+                && self.takes_copies(file.node)
+                && self.has_room(file.node)
         };
         let former: BTreeMap<VolumeId, NodeId> =
             self.state.replaced.iter().filter(is_back).map(|file| (file.volume, file.node)).collect();
@@ -382,7 +392,12 @@ impl<'a> Planner<'a> {
         let complete: BTreeSet<VolumeId> =
             whole.map(|volume| volume.volume).chain(mirrored.map(|mirror| mirror.volume)).collect();
         let is_replaced = |volume| complete.contains(volume) || Planted::ReplacedFileDroppedEarly.is_enabled();
-        let dropped = self.state.replaced.iter().filter(|file| !file.dropped && is_replaced(&file.volume));
+        let spares = self.spares();
+        // Further files beside a spare wait until that one can be read.
+        let is_needed =
+            |file: &ReplacedFile| spares.get(&file.volume).is_some_and(|it| *it == file.node || !self.is_whole(*it));
+        let dropped =
+            self.state.replaced.iter().filter(|file| !file.dropped && is_replaced(&file.volume) && !is_needed(file));
         dropped.map(|file| RepairStep::Drop { volume: file.volume, node: file.node }).collect()
     }
 

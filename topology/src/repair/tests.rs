@@ -389,3 +389,23 @@ fn a_changed_code_adds_and_removes_replicas() {
     assert_eq!(steps(&["a", "b", "b"], in_any_racks(&[1]), 10 * SIZE), added);
     assert_eq!(steps(&["a", "b", "b"], in_any_racks(&[1, 2]), 10 * SIZE), []);
 }
+
+#[test]
+fn the_last_datacenter_keeps_two_files_of_what_it_has_inherited() {
+    let (inherited, [first, second, third]) = (volume(1, 2), [1, 2, 3].map(NodeId));
+    let heritage = Some(Heritage { is_last: true, ..Heritage::default() });
+    let mut state = RepairState { heritage, ..live(&["a", "a", "a"]) };
+    let plan = |state: &RepairState| plan_repair(state, RepairBudget::of_disks(3));
+    state.mirrors = vec![RepairMirror { volume: inherited, node: first, stage: MirrorStage::Whole }];
+    assert_eq!(plan(&state), [RepairStep::MoveMirror { volume: inherited, from: first, to: second }]);
+
+    state.replaced = vec![ReplacedFile { volume: inherited, node: first, whole: true, dropped: false }];
+    for stage in [MirrorStage::FetchedAgain, MirrorStage::Whole] {
+        state.mirrors = vec![RepairMirror { volume: inherited, node: second, stage }];
+        assert_eq!(plan(&state), [], "the former file stays");
+    }
+    state.nodes.get_mut(&first).unwrap().standing = Standing::Gone;
+    assert_eq!(plan(&state), [RepairStep::MoveMirror { volume: inherited, from: second, to: third }]);
+    state.heritage = None;
+    assert_eq!(plan(&state), [RepairStep::Drop { volume: inherited, node: first }]);
+}

@@ -24,7 +24,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(disk_not_mounted_at_the_start, shape(2, 1).code([0, 0, 0]), DiskIdentityIgnored),
         scenario!(disks_return_at_each_others_paths, shape(1, 1)),
         scenario!(disk_returns_with_the_only_deletes, shape(2, 1), ReturningDiskForgetsDeletes),
-        scenario!(disk_returns_with_an_inherited_mirror, shape(2, 3)),
+        scenario!(disk_returns_with_an_inherited_mirror, shape(2, 3).code([1, 0, 0])),
         scenario!(forgetting_beside_a_failed_disk, shape(2, 1), FailedDiskCountsAsEmpty),
     ]
 }

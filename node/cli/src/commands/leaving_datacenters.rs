@@ -136,7 +136,10 @@ fn report(connection: &ConnectionArgs, departure: &Departure, waits_for: &[Strin
 fn on_one_disk(departure: &Departure) -> Option<String> {
     let (bytes, name) = (departure.bytes_on_one_disk, &departure.datacenter);
     let text = || {
-        format!("{} of the data of {name} is on a single disk until another datacenter copies it", short_bytes(bytes))
+        format!(
+            "{} of the data of {name} is on a single disk until another datacenter or node copies it",
+            short_bytes(bytes)
+        )
     };
     (bytes > 0).then(text)
 }

@@ -87,7 +87,7 @@ impl Departures<'_> {
         let others = self.wait_until_stored_elsewhere(&request).await?;
         if let [only] = &others[..] {
             (self.remark)(format!(
-                "{only} is the only other datacenter, and will have one copy of the data of {name}, on one disk; \
+                "{only} is the only other datacenter, and will have the only copies of the data of {name}; \
                  `meridian dc remove --cancel {name}` keeps {name}"
             ));
         }

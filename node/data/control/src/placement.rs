@@ -18,7 +18,7 @@ use std::time::Duration;
 use self::datacenters::MirrorPlan;
 use meridian_index::ClassList;
 use meridian_replicas::Replicas;
-use meridian_topology::{LocalSet, Node, PlacementError, Policy, Tree, check_fit};
+use meridian_topology::{Heritage, LocalSet, Node, PlacementError, Policy, Tree, check_fit};
 use meridian_types::{DatacenterId, DatacenterName, NodeId, ReplicaCode, WriteCode};
 use meridian_volume::DISK_RESERVE_BYTES;
 use parking_lot::{Mutex, RwLock};
@@ -139,6 +139,14 @@ impl PlacementView {
         // Each status report asks for every volume, and the mirrors do not depend on the nodes.
         let wanted = self.codes_for(registry, &[]).mirrors(record);
         Some(self.datacenters_of(record.code)?.plan(self.datacenter(), record, wanted, has_replica))
+    }
+
+    /// Which mirrors may need a spare, without the coded volumes. `None` unless the default code keeps two copies here.
+    pub(crate) fn heritage(&self, codes: &Codes) -> Option<Heritage> {
+        let known = self.datacenters();
+        let heritage =
+            || Heritage { present: known.all.clone(), is_last: known.all.len() == 1, coded: BTreeSet::new() };
+        (codes.digits(codes.standard()).local_copies() > 1).then(heritage)
     }
 
     pub(crate) fn attach_classes(&self, classes: ClassSource) {

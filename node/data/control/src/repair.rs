@@ -18,10 +18,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_topology::{
-    MirrorStage, RepairBudget, RepairMirror, RepairNode, RepairStage, RepairState, RepairStep, RepairVolume,
+    Heritage, MirrorStage, RepairBudget, RepairMirror, RepairNode, RepairStage, RepairState, RepairStep, RepairVolume,
     RunningCopy, Standing, plan_repair,
 };
-use meridian_types::{DatacenterId, NodeId, Timestamp, VolumeId};
+use meridian_types::{NodeId, ReplicaCode, Timestamp, VolumeId};
 use tokio::time::Instant;
 
 use self::idle::{IdlePlan, SMALL_REGISTRY_MAX};
@@ -168,12 +168,18 @@ impl RepairPlanner {
     /// Plans, unless the last plan was empty and still holds.
     async fn next_steps(&mut self, registry: &Arc<Registry>) -> Result<Plan, ControlError> {
         let (mut state, codes) = (self.observe_nodes(registry), self.placement.codes(registry));
+        // A node that starts may not know all datacenters yet.
+        let is_known = codes.is_known(ReplicaCode::NONE);
+        state.heritage = self.placement.heritage(&codes).map(|it| Heritage { is_last: it.is_last && is_known, ..it });
         if self.idle.holds(registry, &codes, &state, Instant::now()) {
             return Ok((state, Vec::new(), Vec::new()));
         }
         let observed = state.clone();
         // The mirrors matter only if replicas have to be replaced, and listing them takes time.
-        if registry.nodes.iter().any(|node| !self.placement.is_live(node.id) || node.draining) {
+        let is_inherited = |volume| state.heritage.as_ref().is_some_and(|it| !it.is_last && it.includes(volume));
+        if registry.nodes.iter().any(|node| !self.placement.is_live(node.id) || node.draining)
+            || registry.replaced_files.iter().any(|file| is_inherited(file.volume))
+        {
             state.elsewhere = self.writable.reported_mirrors().unwrap_or_default();
         }
         let full = observed.nodes.iter().filter(|(_, node)| node.free_bytes == 0 && node.standing == Standing::Live);
@@ -276,6 +282,10 @@ type Plan = (RepairState, Vec<RepairStep>, Vec<(VolumeId, LayoutChange)>);
 fn plan(registry: &Registry, codes: &Codes, mut state: RepairState) -> Plan {
     state.volumes = registry.volumes.iter().filter_map(|record| repair_volume(registry, codes, record)).collect();
     state.mirrors = repair_mirrors(registry).collect();
+    if let Some(heritage) = &mut state.heritage {
+        let inherited = registry.layouts.values().filter(|it| !heritage.present.contains(&it.volume.datacenter()));
+        heritage.coded = inherited.filter(|it| it.is_released_to_segments()).map(|it| it.volume).collect();
+    }
     let live = state.nodes.values().filter(|node| node.standing == Standing::Live);
     let steps = plan_repair(&state, RepairBudget::of_disks(live.map(|node| node.disks).sum()));
     let layouts = segments::plan(registry, codes, &state);

@@ -29,9 +29,14 @@ type FormerFile = (Arc<Sibling>, NodeVolume);
 impl Lanes {
     /// The files that former holders keep, because they have bytes that this node's mirrors can't get elsewhere.
     fn kept_files(&self) -> Vec<(VolumeId, FormerFile)> {
-        let dropped = self.local.control.repairs().replaced_files().into_iter().filter(|file| file.dropped);
+        // A mirror that was complete may have been lost with its disk, and then comes from its spare.
+        let is_spare = |volume: VolumeId| {
+            self.peers.is_forgotten(volume.datacenter()) && self.local.control.mirroring().is_whole_mirror(volume)
+        };
+        let replaced = self.local.control.repairs().replaced_files().into_iter();
+        let kept = replaced.filter(|file| file.dropped || is_spare(file.volume));
         let mine =
-            dropped.filter(|file| self.local.control.mirroring().mirror_node(file.volume) == Some(self.local.node()));
+            kept.filter(|file| self.local.control.mirroring().mirror_node(file.volume) == Some(self.local.node()));
         let kept = mine.filter_map(|replaced| {
             let sibling = self.peers.siblings().get(replaced.node)?;
             let file = sibling.volume(replaced.volume).filter(|file| file.mirror)?;
@@ -40,6 +45,21 @@ impl Lanes {
                 .then_some((replaced.volume, (sibling, file)))
         });
         kept.collect()
+    }
+
+    /// The spares on this node that are behind their mirrors, in bytes or in deletes (`last-mirror-has-a-spare`).
+    fn outdated_spares(&self) -> Vec<(VolumeId, FormerFile)> {
+        let replaced = self.local.control.repairs().replaced_files().into_iter();
+        let mine = replaced.filter(|it| it.node == self.local.node() && !it.dropped).map(|it| it.volume);
+        let outdated = |volume: VolumeId| {
+            let holder = self.peers.siblings().get(self.local.control.mirroring().mirror_node(volume)?)?;
+            let file = holder.volume(volume).filter(|file| file.mirror)?;
+            let is_behind = self.local.volumes.state(volume).is_none_or(|spare| {
+                spare.committed < file.committed || (spare.committed == file.committed && spare.needles > file.needles)
+            });
+            is_behind.then_some((volume, (holder, file)))
+        };
+        mine.filter(|volume| self.peers.is_forgotten(volume.datacenter())).filter_map(outdated).collect()
     }
 
     /// The incomplete mirrors that this node has taken over. Only volumes of lost and forgotten datacenters are
@@ -52,7 +72,14 @@ impl Lanes {
                 && !self.local.control.mirroring().is_whole_mirror(*volume)
                 && self.peers.is_given_up(volume.datacenter())
         };
-        let mine = self.peers.former_holders().into_iter().filter(|(volume, _)| is_mine(volume));
+        let mut former = self.peers.former_holders();
+        // A mirror may return to its spare after the loss of its node. Nothing longer exists in the last datacenter.
+        for volume in self.local.control.mirroring().last_mirrors() {
+            if self.local.volumes.state(volume).is_some() {
+                former.entry(volume).or_default();
+            }
+        }
+        let mine = former.into_iter().filter(|(volume, _)| is_mine(volume));
         let longest = |(volume, nodes): (VolumeId, Vec<NodeId>)| {
             self.peers.longest_mirror(volume, nodes.iter().copied()).ok()?;
             let files = nodes.into_iter().filter_map(|node| {
@@ -126,6 +153,11 @@ impl Lanes {
                 Err(reason) => {
                     tracing::warn!(%volume, reason, "can't take over a mirror that is longer than its volume")
                 }
+            }
+        }
+        for (volume, (from, file)) in self.outdated_spares() {
+            if let Err(reason) = self.copy_mirror(&from, file, volume).await {
+                tracing::warn!(%volume, reason, "can't update the spare of a mirror yet");
             }
         }
         Ok(())

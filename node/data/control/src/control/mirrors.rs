@@ -113,6 +113,16 @@ impl Mirroring<'_> {
         Ok(())
     }
 
+    /// The mirrors that need a second file here, because no other datacenter is left (`last-mirror-has-a-spare`).
+    pub fn last_mirrors(&self) -> BTreeSet<VolumeId> {
+        let registry = self.control.inner.proposing.registry();
+        let codes = self.control.codes();
+        let heritage = self.control.inner.placement.heritage(&codes);
+        let heritage = heritage.filter(|it| it.is_last && codes.is_known(ReplicaCode::NONE));
+        let is_coded = |volume: &VolumeId| registry.layouts.get(volume).is_some_and(|it| it.is_released_to_segments());
+        registry.mirrors.keys().copied().filter(|volume| heritage.is_some() && !is_coded(volume)).collect()
+    }
+
     /// Whether the mirror of a sealed volume is complete on the node that holds it.
     pub fn is_whole_mirror(&self, volume: VolumeId) -> bool {
         self.control.inner.proposing.registry().sealed_mirrors.get(&volume) == Some(&true)

@@ -55,10 +55,15 @@ impl Repairs<'_> {
     /// The committed state of repair: running copies, replaced files and mirrors of sealed volumes.
     pub fn repair(&self) -> RepairView {
         let registry = self.control.inner.proposing.registry();
+        let spares = self.control.mirroring().last_mirrors();
         RepairView {
             paused: registry.repair.paused,
             copies: registry.copies.values().cloned().collect(),
-            replaced_files: registry.replaced_files.len(),
+            replaced_files: registry
+                .replaced_files
+                .iter()
+                .filter(|it| it.dropped || !spares.contains(&it.volume))
+                .count(),
             mirrors_whole: registry.sealed_mirrors.values().filter(|whole| **whole).count(),
             mirrors_fetched_again: registry.sealed_mirrors.values().filter(|whole| !**whole).count(),
         }

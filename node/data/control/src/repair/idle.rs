@@ -94,8 +94,12 @@ impl IdlePlan {
         let (Some(mut last), Some(changed)) = (self.last.take(), changed) else { return false };
         last.is_outdated |= !changed.is_empty() || last.free != free(state) || !is_calm(state);
         let needs_step = || {
-            let (_, steps, layouts) =
-                plan(&only(registry, &changed), codes, RepairState { balances: false, ..state.clone() });
+            let (_, steps, layouts) = plan(
+                &only(registry, &changed),
+                codes,
+                RepairState { balances: false, ..state.clone() },
+                &BTreeSet::new(),
+            );
             !steps.is_empty() || !layouts.is_empty()
         };
         let is_due = last.conditions != Conditions::of(registry, codes, state.clone())
@@ -180,7 +184,7 @@ mod tests {
     fn idle_in(registry: &Registry, state: &RepairState, now: Instant) -> IdlePlan {
         let mut idle = IdlePlan::default();
         assert!(!idle.holds(registry, &Codes::unknown(), state, now));
-        let (_, steps, layouts) = plan(registry, &Codes::unknown(), state.clone());
+        let (_, steps, layouts) = plan(registry, &Codes::unknown(), state.clone(), &BTreeSet::new());
         assert_eq!((steps, layouts), (Vec::new(), Vec::new()));
         idle.found_nothing(registry, &Codes::unknown(), state.clone(), now);
         idle
