@@ -213,6 +213,52 @@ fn move_data(cluster: &Cluster, node: &str, disk: &PowerDisk) -> Result<()> {
     Ok(std::os::unix::fs::symlink(target, data)?)
 }
 
+/// Starts a datacenter with the object `early`, and fills the disk of the node that leads it to the last block.
+async fn with_a_full_leader(disk: &PowerDisk, options: ClusterOptions) -> Result<(Cluster, String)> {
+    let mut cluster = Cluster::create(ClusterOptions { datacenters: 1, code: Some("001"), ..options })?;
+    let full = cluster.nodes().remove(0);
+    move_data(&cluster, &full, disk)?;
+    cluster.run().await?;
+    cluster.s3(&full).create_bucket(BUCKET).await?;
+    cluster.s3(&full).put(BUCKET, "early", "early").await?;
+    let ballast = cluster.node_directory(&full).join("data/meta/ballast");
+    wait_until("the ballast", NOTICE_DEADLINE, async || ballast.exists()).await?;
+    fill(disk.path(), "filler", 0)?;
+    wait_until("the end of the ballast", NOTICE_DEADLINE, async || !ballast.exists()).await?;
+    fill(disk.path(), "rest", 0)?;
+    reports(&cluster, &full, "even deletes wait").await?;
+    Ok((cluster, full))
+}
+
+/// It learns neither of the next term nor of the volumes that the others create without it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_with_a_full_disk_reads_what_the_others_write() -> Result<()> {
+    let Some(disk) = small_disk("a full leader of three") else { return Ok(()) };
+    let options = ClusterOptions { nodes: 3, ..ClusterOptions::new(Shape::Nodes) };
+    let (cluster, full) = with_a_full_leader(&disk, options).await?;
+    let other = cluster.s3(&cluster.nodes()[1]);
+    wait_until("a write without it", NOTICE_DEADLINE, async || other.put(BUCKET, "late", "late").await.is_ok()).await?;
+    holds(&cluster.s3(&full), &["early", "late"]).await?;
+    other.delete(BUCKET, "early").await?;
+    holds(&cluster.s3(&full), &["late"]).await
+}
+
+/// An election would need its vote, which it can't store.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_with_a_full_disk_keeps_the_lead_if_no_other_can_be_elected() -> Result<()> {
+    const LONGER_THAN_A_HAND_OVER: Duration = Duration::from_secs(7);
+    let Some(disk) = small_disk("a full leader of two") else { return Ok(()) };
+    let options = ClusterOptions { nodes: 2, ..ClusterOptions::new(Shape::Nodes) };
+    let (cluster, _) = with_a_full_leader(&disk, options).await?;
+    let began = Instant::now();
+    while began.elapsed() < LONGER_THAN_A_HAND_OVER {
+        for node in cluster.nodes() {
+            holds(&cluster.s3(&node), &["early"]).await?;
+        }
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn one_full_node_of_three_does_not_block_writes() -> Result<()> {
     let Some(disk) = small_disk("one full node") else { return Ok(()) };

@@ -138,6 +138,11 @@ impl Control {
         self.inner.config.liveness.is_live(node)
     }
 
+    /// Whether the metadata disk is so full that this node learns of no new or moved volume.
+    pub fn is_registry_frozen(&self) -> bool {
+        self.inner.proposing.group().room() == meridian_env::Room::Nothing
+    }
+
     /// Whether this node leads the group.
     pub fn is_leader(&self) -> bool {
         self.inner.proposing.leadership().serving

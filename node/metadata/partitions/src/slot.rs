@@ -120,6 +120,10 @@ impl Slot {
         let reason = match self.route.here().map_or(Room::Metadata, Group::room) {
             Room::Metadata => return Ok(()),
             Room::DeletesOnly if !adds_data => return Ok(()),
+            // A node without a replica sends its proposals here until it learns of the next leader.
+            _ if self.is_led_elsewhere() => {
+                return Err(MetaError::NotLeader { partition: self.partition, leader: self.route.leader() });
+            }
             Room::DeletesOnly => "the disk of its leader is full, and accepts only deletes",
             Room::Nothing => "the disk of its leader is full; make room there",
         };

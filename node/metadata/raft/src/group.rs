@@ -30,7 +30,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::error::{ProposeError, ReadError};
 use crate::group::leadership::Leadership;
-use crate::group::member_changes::{MemberChange, MemberPlan, Members};
+use crate::group::member_changes::{MemberChange, MemberPlan};
 use crate::group::members::GroupMembers;
 use crate::lease::Lease;
 use crate::storage::copies::Copies;
@@ -156,8 +156,7 @@ impl Group {
 
     /// The voters in this replica's log: one set, two during a change, and none before it has joined.
     pub fn voter_sets(&self) -> Vec<BTreeSet<NodeId>> {
-        let config = Arc::clone(&self.inner.raft.server_metrics().borrow_watched().membership_config);
-        Members::from(config.membership()).voter_sets()
+        member_changes::voter_sets(&self.inner.raft)
     }
 
     /// The change of members that is in progress, if this node leads the group.

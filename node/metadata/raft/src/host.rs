@@ -4,6 +4,7 @@
 //! replica's rows are deleted only after the group has committed a membership without this node. After `shutdown`, no
 //! task of a group holds a reference to the store (the node's RocksDB database).
 
+mod hand_over;
 mod heartbeats;
 pub(crate) mod held_views;
 pub(crate) mod service;
@@ -34,8 +35,7 @@ use crate::group::leadership::{self, Leadership};
 use crate::group::member_changes::{self, MemberPlan};
 use crate::group::members::GroupMembers;
 use crate::group::network::{Network, Peers};
-use crate::group::preferred_leader::{self, HAND_OVER_MAX};
-use crate::group::{Group, Inner, trim};
+use crate::group::{Group, Inner, preferred_leader, trim};
 use crate::host::held_views::HeldViews;
 use crate::host::service::RaftService;
 use crate::lease::{Lease, Leases};
@@ -471,35 +471,8 @@ impl RaftHost {
         Duration::from_millis(self.config.heartbeat_ms)
     }
 
-    /// Transfers all leaderships of this node to other voters. Each group goes to its preferred leader if possible,
-    /// otherwise to another voter that is up to date. Returns once every group has another leader or has no other
-    /// voter, at the latest after `HAND_OVER_MAX`. Call this function before the node stops, while the node still
-    /// serves requests. Groups with a single member keep their leader.
-    #[boxed]
-    pub async fn hand_over(&self) {
-        let led: Vec<_> = {
-            let groups = self.groups.lock();
-            let running = groups.running.iter().filter_map(|(group, running)| Some((*group, running.as_ref()?)));
-            let led = running.filter(|(_, running)| running.leadership.borrow().leader == Some(self.config.local.node));
-            led.map(|(group, running)| {
-                (group, running.raft.clone(), running.members.preferred_leader(), running.leadership.clone())
-            })
-            .collect()
-        };
-        let heartbeat = self.heartbeat();
-        let transferred = led.into_iter().map(|(group, raft, home, leadership)| async move {
-            let transferred = preferred_leader::hand_over(&raft, home, heartbeat, leadership);
-            match tokio::time::timeout(HAND_OVER_MAX, transferred).await {
-                Ok(Some(to)) => tracing::info!(%group, %to, "transferred leadership"),
-                Ok(None) => tracing::debug!(%group, "no other member can become the leader"),
-                Err(_) => tracing::warn!(%group, "the leadership transfer timed out"),
-            }
-        });
-        futures::future::join_all(transferred).await;
-    }
-
     /// Sets whether this node accepts the leadership of a group from another voter. A node that can't stamp writes
-    /// declines, and must call `hand_over`. Such a node still starts an election if no other voter does, because reads
+    /// declines, and must call `yield_leads`. Such a node still starts an election if no other voter does, because reads
     /// need a leader.
     pub fn set_takes_leads(&self, takes: bool) {
         self.declines_leads.store(!takes, Ordering::Relaxed);

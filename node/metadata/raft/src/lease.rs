@@ -50,17 +50,25 @@ pub(crate) struct Lease {
     state: Mutex<LeaseState>,
     /// The term and index of the last applied entry. It is published after `state` has it.
     applied: watch::Sender<Option<(u64, u64)>>,
+    /// The latest leader that has sent a message, also if raft has not processed it yet.
+    heard: watch::Sender<Option<HeardLeader>>,
     /// The entry for which `released` waits, or 0.
     awaited: AtomicU64,
     changed: Notify,
     is_stopped: AtomicBool,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct HeardLeader {
+    pub node: NodeId,
+    pub term: u64,
+}
+
 impl Lease {
     pub fn new(node: NodeId, leases: Arc<Leases>) -> Arc<Self> {
         let state = Mutex::new(LeaseState::new(node, meridian_env::entropy::below(1 << 63), leases.now()));
         let (applied, awaited, changed, is_stopped) = Default::default();
-        Arc::new(Self { node, leases, state, applied, awaited, changed, is_stopped })
+        Arc::new(Self { node, leases, state, applied, heard: watch::Sender::new(None), awaited, changed, is_stopped })
     }
 
     /// Runs `change` with the state and the current time.
@@ -81,6 +89,20 @@ impl Lease {
 
     pub fn applied(&self) -> watch::Receiver<Option<(u64, u64)>> {
         self.applied.subscribe()
+    }
+
+    pub fn hear(&self, leader: HeardLeader) {
+        self.heard.send_if_modified(|known| {
+            let is_later = known.is_none_or(|known| known.term < leader.term);
+            if is_later {
+                *known = Some(leader);
+            }
+            is_later
+        });
+    }
+
+    pub fn heard(&self) -> watch::Receiver<Option<HeardLeader>> {
+        self.heard.subscribe()
     }
 
     /// Waits until the committed entries up to `index` may be applied (apply-after-holders-know).

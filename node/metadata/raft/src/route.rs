@@ -392,6 +392,10 @@ impl Route {
             let unusable =
                 || ReadError::Unconfirmed { reason: "this node has no replica that follows the leader".to_owned() };
             let query = query.ok_or_else(unusable)?();
+            let known = self.here().and_then(|_| self.leader());
+            if let Some(leader) = known.filter(|leader| *leader != self.inner.peers.local.node) {
+                self.inner.search.lock().next = leader;
+            }
             return self.send(query).await;
         };
         let caught_up = self.catching_up();

@@ -372,7 +372,7 @@ impl Remote {
     /// The nodes to query for a needle, in order. First come the nodes of this datacenter that hold the volume, then
     /// the volume's primary in the datacenter that owns the volume, then the other remote nodes. Datacenters and nodes
     /// that do not respond come last, so that they do not delay the read. Querying a node without the volume is cheap,
-    /// because it responds at once.
+    /// because it responds at once. So a node that can't follow the registry queries all nodes of its datacenter.
     fn holders(&self, fid: Fid) -> VecDeque<Holder> {
         let volume = self.local.control.volume(fid.volume);
         let replicas = volume.iter().flat_map(|volume| self.peers.siblings().holders(volume));
@@ -380,8 +380,15 @@ impl Remote {
         let mirrors =
             self.local.control.mirroring().mirror_node(fid.volume).into_iter().chain(former.map(|file| file.node));
         let mirrors = mirrors.filter_map(|node| self.peers.siblings().get(node));
-        let (silent, responding): (Vec<_>, Vec<_>) = replicas.chain(mirrors).partition(|sibling| sibling.is_failing());
+        let mut here: Vec<Arc<Sibling>> = replicas.chain(mirrors).collect();
         let mut others = self.peers.sources().all();
+        if self.local.control.is_registry_frozen() {
+            let known: BTreeSet<_> = here.iter().map(|sibling| sibling.node).collect();
+            here.extend(self.peers.siblings().iter().filter(|sibling| !known.contains(&sibling.node)));
+            // Only these nodes can tell whether a needle of a new volume is deleted. Its mirrors may lag.
+            others.retain(|_| volume.is_some() || fid.volume.datacenter() != self.local.own());
+        }
+        let (silent, responding): (Vec<_>, Vec<_>) = here.into_iter().partition(|sibling| sibling.is_failing());
         others.sort_by_cached_key(|source| {
             let failing =
                 source.choice.lock().is_silent() || matches!(source.facts.lock().blob_lane, LaneState::Failing { .. });

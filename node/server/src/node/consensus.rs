@@ -240,14 +240,15 @@ impl Worker for Fitness {
 
     async fn step(&mut self) -> Result<Next, WorkError> {
         let Self { host, storage, unfit_since } = self;
-        let writes = storage.room.room() == Room::Metadata && storage.store.sync_delay() < SYNC_DELAY_MAX;
+        let syncs = storage.room.room() > Room::Nothing && storage.store.sync_delay() < SYNC_DELAY_MAX;
+        let writes = syncs && storage.room.room() == Room::Metadata;
         if storage.clock.refusal().is_none() && writes && storage.damage().is_none() {
             *unfit_since = None;
             host.set_takes_leads(true);
         } else if unfit_since.get_or_insert_with(Instant::now).elapsed() >= UNFIT_MIN || !host.takes_leads() {
             // If the clock has jumped and peers confirm the new time within `UNFIT_MIN`, the leaders need not change.
             host.set_takes_leads(false);
-            host.hand_over().await;
+            host.yield_leads(syncs).await;
         }
         Ok(Next::After(LEAD_LOOK_INTERVAL))
     }

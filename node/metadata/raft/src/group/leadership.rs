@@ -2,6 +2,8 @@
 //!
 //! Invariants: `serving` is true only while this node leads and has applied an entry of its own term
 //! (stamps-only-rise). After the group stops on this node, the value reports no leader, and `serving` is false.
+//! A message from the leader of a later term counts at once. Raft first stores that term, and so reports nothing while
+//! the disk is full or hangs.
 
 use std::sync::Arc;
 
@@ -11,7 +13,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use tokio::sync::{Notify, watch};
 
-use crate::lease::Lease;
+use crate::lease::{HeardLeader, Lease};
 use crate::storage::types::{Raft, TypeConfig};
 
 /// What a node knows about the leadership of a group.
@@ -34,6 +36,13 @@ impl Leadership {
             serving: metrics.state == ServerState::Leader && metrics.vote.committed && applied_term == term,
         }
     }
+
+    fn or_later(self, heard: Option<HeardLeader>) -> Self {
+        match heard {
+            Some(HeardLeader { node, term }) if term > self.term => Self { leader: Some(node), term, serving: false },
+            _ => self,
+        }
+    }
 }
 
 /// Publishes the leadership of a group until the group stops. The task wakes only when something has changed.
@@ -46,13 +55,16 @@ pub(crate) async fn follow(
     changed: Arc<Notify>,
 ) {
     let mut metrics = raft.server_metrics();
+    let mut heard = lease.heard();
     loop {
         let now = Leadership::of(&metrics.borrow_watched(), *applied_term.borrow_and_update());
+        let now = now.or_later(*heard.borrow_and_update());
         changed.notify_one();
         publish.send_if_modified(|last| std::mem::replace(last, now) != now);
         let going_on = tokio::select! {
             changed = metrics.changed() => changed.is_ok(),
             changed = applied_term.changed() => changed.is_ok(),
+            changed = heard.changed() => changed.is_ok(),
         };
         if !going_on {
             break;

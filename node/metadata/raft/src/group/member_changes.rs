@@ -142,6 +142,12 @@ impl Members {
     }
 }
 
+/// The voters in the log of a replica: one set, two during a change, and none before it has joined.
+pub(crate) fn voter_sets(raft: &Raft) -> Vec<BTreeSet<NodeId>> {
+    let config = Arc::clone(&raft.server_metrics().borrow_watched().membership_config);
+    Members::from(config.membership()).voter_sets()
+}
+
 fn ids<'n>(nodes: impl IntoIterator<Item = &'n NodeId>) -> BTreeSet<u64> {
     nodes.into_iter().map(|node| u64::from(node.0)).collect()
 }

@@ -35,6 +35,7 @@ use crate::group::member_changes::committed_members;
 use crate::group::network::{decode_body, encode_body};
 use crate::host::RaftHost;
 use crate::host::splits::Owner;
+use crate::lease::HeardLeader;
 use crate::lease::state::Renewal;
 use crate::storage::copies::Taken;
 use crate::storage::record::{APPLIED_ROW, EXTENT_ROW, VOTE_ROW, decode_extent};
@@ -89,8 +90,11 @@ impl RaftService {
             MessageKind::Append => {
                 let (group, raft) = (GroupId(message.group), raft()?);
                 let append: AppendEntriesRequest<TypeConfig> = decode_body(body).map_err(malformed)?;
-                if let Some((lease, committed)) = self.host.lease(group).zip(append.leader_commit) {
-                    lease.update(|state, _| state.released_elsewhere(committed.index));
+                if let Some(lease) = self.host.lease(group) {
+                    lease.hear(HeardLeader { node: from, term: append.vote.leader_id.term });
+                    if let Some(committed) = append.leader_commit {
+                        lease.update(|state, _| state.released_elsewhere(committed.index));
+                    }
                 }
                 let response = raft.append_entries(append).await.map_err(stopped)?;
                 if !matches!(response, AppendEntriesResponse::HigherVote(_)) {

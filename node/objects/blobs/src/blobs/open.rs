@@ -95,7 +95,10 @@ impl Blobs {
 
     /// Returns the first bytes and the size of a needle. The needle does not have to be a blob.
     pub(crate) async fn read_first(&self, fid: Fid) -> Result<(Bytes, u32), BlobError> {
-        self.check_volume(fid.volume).await?;
+        // A frozen registry misses the new volumes. The other nodes are then asked for the needle.
+        if !self.control.is_registry_frozen() {
+            self.check_volume(fid.volume).await?;
+        }
         let error = match self.replicas.read_prefix(fid, FIRST_READ_SIZE).await {
             Ok(found) => return Ok(found),
             Err(error) => error,

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::*;
+use crate::group::preferred_leader::HAND_OVER_MAX;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stopping_node_transfers_leadership_without_an_election_timeout() {
