@@ -4,9 +4,10 @@
 
 use std::error::Error;
 
-const PROTO_FILES: [&str; 7] = [
+const PROTO_FILES: [&str; 8] = [
     "common.proto",
     "comparison.proto",
+    "introduction.proto",
     "raft.proto",
     "recovery.proto",
     "replication.proto",

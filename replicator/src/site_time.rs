@@ -1,7 +1,7 @@
 //! The time of a cluster of one datacenter, which has no witness for its date (`time-needs-a-witness`).
 //!
-//! Such a cluster can't tell a wrong date from a long stop. So it doubts a date that has skipped ahead, and goes on from
-//! the last time that it knew, at the pace of the monotonic clock:
+//! Such a cluster can't tell a wrong date from a long stop. So it doubts a date that has skipped ahead, and goes on
+//! from the last time that it knew, at the pace of the monotonic clock:
 //!
 //! - The *trusted time*, by which data expires, takes the new date after a probation.
 //! - The *time of stamps* takes it as soon as a client writes, because clients compare it with their own clocks. If the

@@ -44,7 +44,7 @@ async fn run_node(
     let name = config.member.name.clone();
     let restart = Restart::new(vec![config.data.clone()]);
     let started = tokio::select! {
-        started = restart.unless_damaged(RunningNode::start(config, memory)) => started,
+        started = restart.unless_damaged(RunningNode::start(config, memory.clone())) => started,
         // Startup may wait several minutes for the other nodes of the datacenter, so a signal must be able to interrupt
         // it. The interruption is as safe as killing the process, and the next startup continues the work.
         () = stop.received() => return Ok(ExitCode::SUCCESS),
@@ -66,6 +66,7 @@ async fn run_node(
         node[0].wait_ready().await;
         on_ready();
         panic_if_requested(&node[0]);
+        node[0].salvage(&memory).await;
         std::future::pending::<()>().await;
     };
     let is_needed = tokio::select! {

@@ -59,6 +59,8 @@ pub struct PeerReports {
     pub applied_through: Timestamp,
     /// Another node of this datacenter remembers a boot of this node.
     pub is_remembered_here: bool,
+    /// Another datacenter remembers a boot of this node.
+    pub is_remembered_elsewhere: bool,
     /// The disk state of each sibling that has responded.
     pub siblings: BTreeMap<NodeId, DiskState>,
     /// After a datacenter has lost all its disks, it starts again from an empty state (a bootstrap), and its logs get a
@@ -90,6 +92,7 @@ impl PeerReports {
     pub fn add_earlier(&mut self, earlier: &PeerReports) {
         self.incarnation = self.incarnation.max(earlier.incarnation);
         self.applied_through = self.applied_through.max(earlier.applied_through);
+        self.is_remembered_elsewhere |= earlier.is_remembered_elsewhere;
         earlier.remembered.into_iter().for_each(|boot| self.remember(boot));
     }
 
@@ -133,6 +136,7 @@ impl PeerReports {
 
     fn take_datacenter(&mut self, replies: &[BootReply]) {
         self.datacenters += 1;
+        self.is_remembered_elsewhere |= replies.iter().any(|reply| reply.remembered_boot_counter > 0);
         self.remembering_datacenters += usize::from(replies.iter().any(|reply| !reply.unused_disk));
     }
 
@@ -265,7 +269,9 @@ async fn query_peer(
                 Ok(reply) if began.elapsed() > ROUND_TRIP_MAX => {
                     // A node with an empty disk must not act before it also has the cluster map and all replies.
                     if !unused_disk {
-                        slow.lock().add(&reply);
+                        let mut slow = slow.lock();
+                        slow.add(&reply);
+                        slow.is_remembered_elsewhere |= sibling.is_none() && reply.remembered_boot_counter > 0;
                     }
                     continue;
                 }

@@ -36,6 +36,9 @@ pub struct ReplicationConfig {
     /// False if this is the only node of its datacenter, and no other datacenter has responded while it started. Its
     /// disk may then be an old copy (`unconfirmed-sends-nothing`).
     pub is_confirmed: bool,
+    /// Whether the datacenter was founded without a response of another one, so that it may be a second store. Its
+    /// nodes then can't confirm each other (`one-store`).
+    pub is_assumed_new: bool,
     /// Whether this datacenter was added to a running cluster. If so, its state is `joining` until the catalog has a
     /// row for this datacenter.
     pub joins: bool,

@@ -82,7 +82,11 @@ impl Replication {
         full_copy.look_at_completeness();
         for peer in &local.config.peers {
             // The peer's clock has reached this time, even if the peer is cut off now (time-needs-a-witness).
-            local.clock.confirm(local.meta_watermark(peer.id));
+            // One that has never responded says nothing about the date.
+            let reached = local.meta_watermark(peer.id);
+            if reached > Timestamp::ZERO {
+                local.clock.confirm(reached);
+            }
             replication.start_source(peer, committed.get(&peer.id).copied().unwrap_or(Timestamp::ZERO))?;
         }
         workers.spawn(PeriodicClosing::new(&progress.closing));

@@ -66,7 +66,9 @@ impl Local {
     /// Waits for `set_disk_current`, for at most `CONFIRMATION_WAIT` (`unconfirmed-sends-nothing`).
     pub(crate) async fn await_confirmation(&self) -> Result<(), tonic::Status> {
         // A node that has got siblings is confirmed by them.
-        if *self.is_disk_current.borrow() == Some(true) || self.control.nodes().len() > 1 {
+        if *self.is_disk_current.borrow() == Some(true)
+            || (!self.config.is_assumed_new && self.control.nodes().len() > 1)
+        {
             return Ok(());
         }
         let mut is_current = self.is_disk_current.subscribe();

@@ -25,6 +25,7 @@ use meridian_wire::tls::server_name;
 
 use crate::config::address::{Address, AddressError};
 use crate::config::{Datacenter, Member, NodeConfig};
+use crate::introduction::KnownCluster;
 
 /// The committed cluster maps, combined with the configuration in `node.toml`.
 #[derive(Debug, Clone)]
@@ -59,7 +60,25 @@ impl ClusterMap {
             Vec::new()
         });
         let rows = rows.into_iter().map(|row| (row.id, row)).collect();
-        Ok(Self { maps, rows, ..Self::configured(config) })
+        let mut map = Self { maps, rows, ..Self::configured(config) };
+        map.learn_cluster(KnownCluster::load(&config.data));
+        Ok(map)
+    }
+
+    /// Merges what another node knows. Returns whether anything changed.
+    pub fn learn_cluster(&mut self, known: KnownCluster) -> bool {
+        self.learn_datacenters(known.rows) | self.learn(known.maps)
+    }
+
+    pub fn known_cluster(&self) -> KnownCluster {
+        KnownCluster { rows: self.rows.values().cloned().collect(), maps: self.maps.values().cloned().collect() }
+    }
+
+    /// Whether the cluster has ever had a datacenter, or this datacenter a node, that `node.toml` does not name.
+    pub fn has_grown(&self) -> bool {
+        let is_named = |node: &MapNode| self.configured[0].nodes.iter().any(|named| named.id == node.id);
+        self.own().is_some_and(|own| !own.nodes.iter().all(is_named))
+            || self.rows.keys().any(|id| self.configured.iter().all(|named| named.id != *id))
     }
 
     /// The map as `node.toml` has it.

@@ -38,7 +38,7 @@ pub struct Figures {
     metrics: Arc<NodeMetrics>,
     lifecycle: Arc<LifecycleCounts>,
     ports: ClientPorts,
-    objects: Objects,
+    pub(crate) objects: Objects,
     drives: Drives,
     /// When the usage of buckets may be read again.
     usage_due: Mutex<Option<Instant>>,

@@ -8,6 +8,7 @@ mod feature_level;
 mod figures;
 mod free_space;
 pub mod identity;
+pub mod introduction;
 mod lifetime;
 mod links;
 pub mod node;

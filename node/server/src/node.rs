@@ -13,7 +13,9 @@ mod dependencies;
 mod failed_requests;
 mod findings;
 mod forwarding;
+mod founding;
 mod group_plans;
+mod introductions;
 mod joining;
 mod listeners;
 mod map_changes;
@@ -22,12 +24,15 @@ mod old_disk;
 mod preflight;
 mod recovery;
 mod replication;
+mod salvage;
+mod second_store;
 mod storage;
 mod traces;
 mod view;
 mod workers;
 
 pub use consensus::JOIN_WAIT_MS_MAX;
+pub use introductions::await_introduction;
 pub use preflight::check_files;
 pub use recovery::{RecoveryReport, RecoveryRequest, StopsForRecovery, cancel_recovery, recover};
 pub use replication::replication_config;
@@ -73,6 +78,8 @@ impl ProcessMemory {
 
 /// A running node.
 pub struct RunningNode {
+    /// The configuration with which it was started.
+    as_configured: NodeConfig,
     view: Arc<View>,
     replication: Replication,
     maintenance: Maintenance,
@@ -101,6 +108,8 @@ impl RunningNode {
     }
 
     async fn start_subsystems(config: NodeConfig, memory: ProcessMemory, recovery: recovery::Signal) -> Result<Self> {
+        let config = second_store::prepare(config)?;
+        let as_configured = config.clone();
         let ports = ClientPorts::open(&config)?;
         let (datacenter, node) = (config.datacenter.id, config.member.id);
         let identity = Identity::take(&config.data, config.cluster, datacenter, node, layout(&config))?;
@@ -128,6 +137,8 @@ impl RunningNode {
         let identity = Arc::clone(&parts.identity);
         let (replication, maintenance) = parts.start(&storage, &consensus, recovery.clone(), &workers)?;
         serving.spawn(consensus.map_changes(Arc::clone(&identity), replication.clone()));
+        let introducer = consensus.introducer.clone();
+        serving.spawn(introductions::SilentNodes { introducer, replication: replication.clone(), round: 0 });
         serving.spawn(group_plans::GroupPlanner::new(&config, &consensus.control, &consensus.meta));
         serving.spawn(group_plans::SplitRequests::new(&config, &consensus.control, &consensus.meta));
         joining::begin(&replication).await?;
@@ -135,7 +146,17 @@ impl RunningNode {
         let view =
             clients::serve(config, ports, &storage, &consensus, &replication, &maintenance, for_clients, &workers)
                 .await?;
-        Ok(Self { view, replication, maintenance, consensus, storage, workers, recovery, _identity: identity })
+        Ok(Self {
+            as_configured,
+            view,
+            replication,
+            maintenance,
+            consensus,
+            storage,
+            workers,
+            recovery,
+            _identity: identity,
+        })
     }
 
     /// Returns once the node is ready for requests: leaders are known and volumes are writable.

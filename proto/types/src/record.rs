@@ -87,6 +87,8 @@ pub enum RecordKind {
     LifecycleMarkRow = 192,
     AccountTotalsRow = 193,
     SweepMarks = 194,
+    KnownCluster = 210,
+    SecondStore = 211,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -239,9 +239,14 @@ pub(crate) fn names_any<'a>(certificate: &CertificateDer<'_>, names: impl IntoIt
     names.into_iter().any(is_named)
 }
 
-/// Refuses a request to any service of the gRPC port unless its connection presented a member's certificate.
+/// Refuses a request to any service of the gRPC port unless its connection presented a member's certificate. An
+/// introduction needs only one that was not removed.
 #[derive(Debug, Clone)]
 pub struct MembersOnly(pub(crate) Members);
+
+/// Marks a request to the service `Introductions`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Introduces;
 
 impl Interceptor for MembersOnly {
     fn call(&mut self, request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
@@ -250,6 +255,7 @@ impl Interceptor for MembersOnly {
             Some(certificate) if self.0.include(certificate) => Ok(request),
             Some(certificate) if self.0.names_forgotten(certificate) => Err(CallerError::ForgottenDatacenter.into()),
             Some(certificate) if self.0.names_removed(certificate) => Err(CallerError::RemovedNode.into()),
+            Some(_) if request.extensions().get::<Introduces>().is_some() => Ok(request),
             _ => Err(CallerError::NoMember.into()),
         }
     }

@@ -62,6 +62,11 @@ mod generated {
             tonic::include_proto!("meridian.comparison.v1");
         }
     }
+    pub mod introduction {
+        pub mod v1 {
+            tonic::include_proto!("meridian.introduction.v1");
+        }
+    }
     pub mod raft {
         pub mod v1 {
             tonic::include_proto!("meridian.raft.v1");
@@ -94,6 +99,9 @@ pub use generated::common::v1 as common;
 /// The comparison of datacenters: `comparison_client::ComparisonClient`,
 /// `comparison_server::{Comparison, ComparisonServer}`.
 pub use generated::comparison::v1 as comparison;
+/// Calls to nodes that may have lost their disks: `introductions_client::IntroductionsClient`,
+/// `introductions_server::{Introductions, IntroductionsServer}`.
+pub use generated::introduction::v1 as introduction;
 /// Raft between the nodes of a datacenter: `raft_client::RaftClient`, `raft_server::{Raft, RaftServer}`.
 pub use generated::raft::v1 as raft;
 /// The recovery of raft groups: `recovery_client::RecoveryClient`, `recovery_server::{Recovery, RecoveryServer}`.

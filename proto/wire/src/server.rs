@@ -6,16 +6,16 @@
 
 use std::pin::Pin;
 
-use http::{HeaderValue, Response};
+use http::{HeaderValue, Request, Response};
 use meridian_env::net::TcpListener;
 use tonic::body::Body;
 use tonic::service::{InterceptorLayer, Routes};
 use tonic::transport::Server;
 use tonic::{Code, Status};
 use tower::layer::util::{Identity as NoLayer, Stack};
-use tower::util::MapResponseLayer;
+use tower::util::{MapRequestLayer, MapResponseLayer};
 
-use crate::caller::{Members, MembersOnly};
+use crate::caller::{Introduces, Members, MembersOnly};
 use crate::channel::LinkTimings;
 use crate::comparison::comparison_server::{Comparison, ComparisonServer};
 use crate::limits::{
@@ -30,9 +30,13 @@ use crate::{gated, incoming, secured};
 /// The layer that replaces OUT_OF_RANGE, tonic's status for an oversized request, with RESOURCE_EXHAUSTED.
 type Renaming = MapResponseLayer<fn(Response<Body>) -> Response<Body>>;
 
-/// The layers around every service. The first checks that the caller is a member of the cluster, and the second is
-/// `Renaming`.
-type Layers = Stack<Renaming, Stack<InterceptorLayer<MembersOnly>, NoLayer>>;
+/// The layer that marks introductions, because `MembersOnly` does not see the path of a request.
+type Marking = MapRequestLayer<fn(Request<Body>) -> Request<Body>>;
+
+/// The layers around every service: `Marking`, the check that the caller is a member of the cluster, and `Renaming`.
+type Layers = Stack<Renaming, Stack<InterceptorLayer<MembersOnly>, Stack<Marking, NoLayer>>>;
+
+const INTRODUCE_PATH: &str = "/meridian.introduction.v1.Introductions/Introduce";
 
 /// A gRPC server that serves only callers whose certificate names a member of the cluster. It closes connections that
 /// do not respond to keep-alive pings. Add the services, then run the server on `secured(incoming(listener),
@@ -50,6 +54,7 @@ pub fn server(members: Members, timings: &LinkTimings) -> Server<Layers> {
         // streams are reset before they are accepted. The next line raises that limit.
         .http2_max_pending_accept_reset_streams(Some(STREAMS_PER_CONNECTION_MAX as usize))
         .http2_max_header_list_size(HEADER_LIST_SIZE_MAX)
+        .layer(MapRequestLayer::new(mark_introduction as fn(_) -> _))
         .layer(InterceptorLayer::new(MembersOnly(members)))
         .layer(MapResponseLayer::new(name_the_exhausted as fn(_) -> _))
 }
@@ -67,6 +72,13 @@ pub fn serve(
 ) -> Pin<Box<dyn Future<Output = Result<(), tonic::transport::Error>> + Send>> {
     let incoming = gated(secured(incoming(listener), identity), members, identity);
     Box::pin(server(members.clone(), timings).add_routes(routes).serve_with_incoming_shutdown(incoming, shutdown))
+}
+
+fn mark_introduction(mut request: Request<Body>) -> Request<Body> {
+    if request.uri().path() == INTRODUCE_PATH {
+        request.extensions_mut().insert(Introduces);
+    }
+    request
 }
 
 fn name_the_exhausted(mut response: Response<Body>) -> Response<Body> {

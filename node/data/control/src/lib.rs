@@ -56,7 +56,7 @@ pub use state::records::{
     VolumeRecord, VolumeState, WatermarkReport,
 };
 pub use state::registry::VolumeRegistry;
-pub use state::renewal::{RememberedBoot, feature_level, remembered_boot, remembered_incarnation};
+pub use state::renewal::{RememberedBoot, feature_level, remembered_boot, remembered_incarnation, remembered_session};
 pub use state::repair_rows::{CopyRecord, RepairSettings, ReplacedFile, SealedMirror};
 pub use writable::VOLUMES_OPEN_TARGET;
 pub use writable::committed_lengths::CommittedLengths;

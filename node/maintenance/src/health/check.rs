@@ -56,6 +56,7 @@ kinds! {
     DatacentersDiffer "datacenters-differ" Warning "datacenters-differ",
     LossBudgetExceeded "loss-budget-exceeded" Warning "a-datacenter-is-behind",
     DatacenterRebuilds "datacenter-rebuilds" Error "all-disks-of-a-datacenter-are-lost",
+    SecondStore "second-store" Warning "a-node-began-a-second-store",
     DatacenterUnreachable "datacenter-unreachable" Error "a-datacenter-cannot-be-reached",
     ReplicationBehind "replication-behind" Warning "a-datacenter-is-behind",
     ReplicationStopped "replication-stopped" Error "a-datacenter-is-behind",

@@ -149,6 +149,7 @@ pub fn config(index: usize) -> ReplicationConfig {
         datacenter_name: NAMES[index].parse().unwrap(),
         boot_counter: 5,
         is_confirmed: true,
+        is_assumed_new: false,
         joins: false,
         peers: (0..NAMES.len()).filter(|other| *other != index).map(peer).collect(),
         siblings: Vec::new(),

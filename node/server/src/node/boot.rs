@@ -31,7 +31,9 @@ use parking_lot::Mutex;
 use crate::cluster_map::ClusterMap;
 use crate::config::NodeConfig;
 use crate::identity::Identity;
-use crate::node::{JOIN_WAIT_MS_MAX, replication_config};
+use crate::node::founding::Founding;
+use crate::node::introductions::Introducer;
+use crate::node::{JOIN_WAIT_MS_MAX, StopsForRecovery, replication_config};
 
 /// The pause between two rounds of requests.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(200);
@@ -47,10 +49,8 @@ const START_EMPTY: &str = "all disks of this datacenter that have responded are 
     remaining nodes are lost too, start those nodes with empty disks, and the datacenter gets its data back from the \
     other datacenters";
 
-/// How long a node with an empty disk waits for responses from other datacenters, which might remember the node. The
-/// wait ends early if all datacenters have responded. `meridian init` writes a file called the bootstrap mark, which is
-/// deleted after the first confirmed boot. If the wait times out and the node still has this file, the node assumes
-/// that its datacenter is new (`founders-bootstrap`).
+/// How long a node with an empty disk waits for a node that remembers it, before it may found its datacenter
+/// (`founders-bootstrap`).
 const FIRST_CONTACT_WAIT: Duration = Duration::from_secs(10);
 
 /// The error with which a removed node stops. If removed nodes could start, several of them could form a second
@@ -203,6 +203,52 @@ fn bootstrap(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Bootstra
     }
 }
 
+/// The file that `meridian init` writes for a new node, and that the node deletes after its first confirmed boot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mark {
+    /// Also if the cluster is known to have grown since.
+    Missing,
+    /// The node can't delete it, so it may have run before.
+    Permanent,
+    Fresh,
+}
+
+impl Mark {
+    fn of(config: &NodeConfig, map: &ClusterMap) -> Self {
+        let directory = config.bootstrap_mark.with_file_name(".");
+        match config.bootstrap_mark.exists() && !map.has_grown() {
+            true if rustix::fs::access(&directory, rustix::fs::Access::WRITE_OK).is_ok() => Self::Fresh,
+            true => Self::Permanent,
+            false => Self::Missing,
+        }
+    }
+
+    /// How long the node waits before it founds its datacenter, if nobody remembers that. `None` if it must not.
+    /// `empty` of the `others` datacenters have responded, with empty disks.
+    fn founds_after(self, others: usize, empty: usize) -> Option<Duration> {
+        match self {
+            Self::Fresh if empty == others => Some(Duration::ZERO),
+            Self::Missing if empty < others || others == 0 => None,
+            Self::Fresh | Self::Permanent | Self::Missing => Some(FIRST_CONTACT_WAIT),
+        }
+    }
+}
+
+/// Why a node with an empty disk does not found its datacenter.
+fn not_founded(config: &NodeConfig) -> String {
+    if !config.others.is_empty() {
+        return START_ANOTHER.to_owned();
+    }
+    format!(
+        "{} is empty, but this node has run before, so it begins no new store. If its disk is not mounted, mount it. \
+         If the cluster has other nodes, start them: they call this one at {}. To begin an empty store all the same, \
+         create the file {}",
+        config.data.display(),
+        config.member.grpc,
+        config.bootstrap_mark.display()
+    )
+}
+
 /// Calls the other nodes until enough of them have confirmed this boot. If another node has a newer cluster map, `map`
 /// and `config` are updated, and the nodes in the newer map are queried.
 ///
@@ -216,12 +262,14 @@ pub async fn confirm(
     clock: &HybridClock,
     identity: &mut Identity,
     disk: &OwnDisk,
+    founding: &Founding,
+    introducer: &Introducer,
 ) -> Result<ConfirmedBoot> {
     let began = Instant::now();
     let until = began + Duration::from_millis(JOIN_WAIT_MS_MAX);
     let (mut awaited_before, mut refused_since, mut has_warned) = (BTreeSet::new(), None, false);
     let mut earlier = PeerReports::default();
-    let may_found = config.bootstrap_mark.exists();
+    let mut round = 0;
     loop {
         let replication = replication_config(config, identity.boot_counter(), timings);
         let mut reports = query_peers(&replication, tls, clock, identity.disk()).await?;
@@ -229,12 +277,26 @@ pub async fn confirm(
         if reports.is_removed {
             bail!(REMOVED);
         }
-        if map.learn(reports.map.clone()) {
+        if reports.is_remembered_elsewhere && founding.disprove(reports.applied_through)? {
+            bail!(StopsForRecovery);
+        }
+        if reports.refusals > 0 && identity.disk() == DiskState::Intact {
+            let own = config.datacenter.id;
+            introducer.introduce(round, move |peer| peer.datacenter == own).await?;
+            round += 1;
+        }
+        let is_introduced = identity.disk() == DiskState::Unused && founding.teach(map)?;
+        if map.learn(reports.map.clone()) || is_introduced {
             map.apply_to(config);
             members.forget(map.forgotten_certificates());
             members.replace(map.certificates(), map.removed_certificates());
         }
         disk.learned(map.own().cloned(), identity.bootstrap());
+        if is_introduced {
+            // The nodes that this one has just learned of have not been asked.
+            earlier = reports;
+            continue;
+        }
         let (voters, nodes) = (map.groups().control.into_iter().collect(), map.started());
         let boot = Boot { node: config.member.id, disk: identity.disk(), voters: &voters, nodes: &nodes };
         let bootstrap = bootstrap(boot, &reports, map.is_committed());
@@ -242,8 +304,11 @@ pub async fn confirm(
         // distinguish the two cases.
         let is_empty =
             boot.disk == DiskState::Unused && !reports.siblings.values().any(|disk| *disk == DiskState::Intact);
-        let is_unheard = reports.remembering_datacenters == 0 && reports.datacenters < config.others.len();
-        let is_alone = is_empty && is_unheard && matches!(bootstrap, Bootstrap::No);
+        let is_unremembered = reports.remembering_datacenters == 0 && matches!(bootstrap, Bootstrap::No);
+        let founds_after = match is_empty && is_unremembered {
+            true => Mark::of(config, map).founds_after(config.others.len(), reports.datacenters),
+            false => Some(Duration::ZERO),
+        };
         let is_lost = matches!(bootstrap, Bootstrap::Awaits(_));
         let awaited = match &bootstrap {
             Bootstrap::No => awaited_confirmations(boot, &reports.siblings),
@@ -272,13 +337,18 @@ pub async fn confirm(
         // A node that was added to a running datacenter never creates raft groups. It waits until it has the cluster
         // map, which names the existing groups.
         let has_groups = map.is_committed() || !config.joins;
-        let may_be_new = !is_alone || (may_found && began.elapsed() >= FIRST_CONTACT_WAIT);
-        if !may_be_new && !may_found && !has_warned {
-            tracing::warn!("{START_ANOTHER}");
+        let may_be_new = founds_after.is_some_and(|wait| began.elapsed() >= wait);
+        if founds_after.is_none() && !has_warned {
+            tracing::warn!("{}", not_founded(config));
             has_warned = true;
         }
         if awaited.is_empty() && has_groups && may_be_new {
             disk.learned(map.own().cloned(), identity.bootstrap());
+            if identity.disk() == DiskState::Unused {
+                let is_unheard = config.others.is_empty() || reports.datacenters < config.others.len();
+                let is_founder = !config.joins && !identity.bootstraps_again() && !map.has_grown();
+                founding.begin(is_founder && is_unremembered && is_unheard)?;
+            }
             identity.confirm()?;
             forget_bootstrap(&config.bootstrap_mark);
             let is_bootstrapped = (map.is_committed() || config.joins) && !identity.bootstraps_again();
@@ -288,13 +358,14 @@ pub async fn confirm(
         let names = names.map(|node| node.name.to_string()).collect::<Vec<_>>().join(", ");
         let advice = if is_lost { START_EMPTY } else { RECOVER };
         // A node that was just added may be refused by nodes that do not know it yet. So give up only after refusals
-        // have lasted for `REFUSED_MAX`.
+        // have lasted for `REFUSED_MAX`. If this disk is empty, theirs may be too, and they know no other node.
         refused_since = refused_since.filter(|_| reports.refusals > 0 && reports.siblings.is_empty());
-        if reports.refusals > 0 && refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSED_MAX {
+        let is_refused = reports.refusals > 0 && identity.disk() == DiskState::Intact;
+        if is_refused && refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSED_MAX {
             bail!(REMOVED);
         }
         if Instant::now() >= until && !may_be_new {
-            bail!(START_ANOTHER);
+            bail!(not_founded(config));
         }
         if Instant::now() >= until {
             bail!("too few nodes confirm that this node's disk is the one that they know; start {names}; {advice}");
@@ -352,6 +423,15 @@ mod tests {
             Bootstrap::Again(remembered) => Some(remembered.incarnation.0 + 1),
             _ => None,
         }
+    }
+
+    #[test]
+    fn without_its_mark_a_node_founds_only_together_with_all_other_datacenters() {
+        let waits = |mark: Mark| [(0, 0), (2, 1), (2, 2)].map(|(others, empty)| mark.founds_after(others, empty));
+        let [at_once, later] = [Some(Duration::ZERO), Some(FIRST_CONTACT_WAIT)];
+        assert_eq!(waits(Mark::Fresh), [at_once, later, at_once]);
+        assert_eq!(waits(Mark::Permanent), [later, later, later]);
+        assert_eq!(waits(Mark::Missing), [None, None, later]);
     }
 
     const EMPTY: DiskState = DiskState::Unused;

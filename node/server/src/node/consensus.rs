@@ -35,6 +35,8 @@ use crate::identity::Identity;
 use crate::links::DatacenterLinks;
 use crate::node::boot::{self, ConfirmedBoot, OwnDisk};
 use crate::node::forwarding;
+use crate::node::founding::Founding;
+use crate::node::introductions::Introducer;
 use crate::node::listeners::{NodeListeners, unbindable, unusable_identity};
 use crate::node::map_changes::{MapChanges, Seen};
 use crate::node::recovery::{self, Survivor};
@@ -68,6 +70,8 @@ pub(super) struct Consensus {
     /// Handles the requests that other datacenters forward to this node. They arrive on the bulk port.
     pub forwarded: ForwardedRequests,
     pub secrets: SecretExchange,
+    pub founding: Founding,
+    pub introducer: Introducer,
     map: ClusterMap,
     links: Arc<DatacenterLinks>,
     members: Members,
@@ -88,7 +92,9 @@ impl Consensus {
         let certificate = NodeCertificate::load(&config.tls, &config.data, own_name).map_err(unusable_identity)?;
         let tls = certificate.identity().clone();
         let timings = LinkTimings::default();
+        let as_configured = Arc::new(config.clone());
         let (mut config, mut map) = (config.clone(), ClusterMap::load(config, store)?);
+        let founding = Founding::open(&config, storage, &map, identity.disk(), signal.clone())?;
         map.apply_to(&mut config);
         let members = Members::new([]);
         members.forget(map.forgotten_certificates());
@@ -102,6 +108,13 @@ impl Consensus {
             Arc::clone(clock),
             disk.memory(config.partitions),
         );
+        let introducer = Introducer {
+            config: as_configured,
+            store: store.clone(),
+            tls: tls.clone(),
+            gate: members.gate().clone(),
+            memory: disk.memory(config.partitions),
+        };
         let comparison = ComparisonService::new(&service);
         let links_from = (local_node(&config), members.clone(), timings);
         let secrets = SecretExchange::new(links_from, SecretKeeper::new(&config, &tls)?, certificate);
@@ -116,6 +129,7 @@ impl Consensus {
         };
         let routes = tonic::service::Routes::new(host.service())
             .add_service(survivor.service())
+            .add_service(founding.service())
             .add_service(host.streams().service())
             .add_service(meridian_wire::replication_server(service.clone()))
             .add_service(meridian_wire::comparison_server(comparison.clone()))
@@ -129,7 +143,7 @@ impl Consensus {
         });
         let links_to = (timings, &tls, &members);
         let ConfirmedBoot { renewal, has_groups } =
-            boot::confirm(&mut config, &mut map, links_to, clock, &mut identity, &disk).await?;
+            boot::confirm(&mut config, &mut map, links_to, clock, &mut identity, &disk, &founding, &introducer).await?;
         let config = &config;
         links.set(&config.datacenter)?;
         if let Some(Renewal::WentBack(incarnation)) = renewal {
@@ -148,7 +162,8 @@ impl Consensus {
         // Read the boot counter only now, because a renewal in `boot::confirm` may have raised it.
         let boot_counter = identity.boot_counter();
         let mut replication = replication_config(config, boot_counter, timings).with_gate(members.gate());
-        replication.is_confirmed = identity.unconfirmed().is_none();
+        replication.is_assumed_new = founding.is_assumed() && !config.others.is_empty();
+        replication.is_confirmed = identity.unconfirmed().is_none() && !replication.is_assumed_new;
 
         let replicas = replicas(config, boot_counter, tls.clone(), Arc::clone(volumes), &workers.all);
         replicas.use_streams(host.streams());
@@ -179,6 +194,7 @@ impl Consensus {
         let control =
             Control::start(control_config, Arc::clone(&host), Arc::clone(clock), replicas.clone(), &workers.all)
                 .await?;
+        founding.registered();
         // Check the feature level again, because the raft entries that this node has just received may have raised the
         // level.
         feature_level::check(store, config.feature_level)?;
@@ -204,7 +220,23 @@ impl Consensus {
         let maintenance = maintenance_config(config);
         let identity = Arc::new(Mutex::new(identity));
         let parts = ReplicationParts { config: replication, service, tls, maintenance, comparison, identity };
-        Ok((Self { host, gossip, replicas, meta, control, forwarded, secrets, map, links, members }, parts))
+        Ok((
+            Self {
+                host,
+                gossip,
+                replicas,
+                meta,
+                control,
+                forwarded,
+                secrets,
+                founding,
+                introducer,
+                map,
+                links,
+                members,
+            },
+            parts,
+        ))
     }
 
     /// The worker that applies later changes of the cluster map to all parts of this node.
@@ -219,6 +251,7 @@ impl Consensus {
             meta: self.meta.clone(),
             replication,
             identity,
+            founding: self.founding.clone(),
             seen: Seen::nothing(&self.control),
         }
     }

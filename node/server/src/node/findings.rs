@@ -46,6 +46,8 @@ fn present(view: &View) -> Findings {
     let mut found = Findings::new();
     found.extend((!ready).then(|| (CheckKind::NodeNotReady, format!("NOT READY: {}", missing.join("; ")))));
     found.extend(full.map(|reason| (CheckKind::WritesRefused, reason)));
+    let second_stores = super::second_store::findings(&view.config.data);
+    found.extend(second_stores.into_iter().map(|text| (CheckKind::SecondStore, text)));
     if let Some((free, size)) = metadata_disk(&view.config.data)
         && free < (size / 50).max(METADATA_FREE_BYTES_MIN.min(size / 10))
     {
@@ -98,6 +100,7 @@ pub(super) fn of_all_nodes(view: &View) -> Vec<Check> {
                 CheckKind::AuditFails => "check that target, and [audit] in node.toml; the records wait on the node",
                 CheckKind::CertificateExpires => "put a new certificate into that file; no restart is needed",
                 CheckKind::ClockWrong => "check NTP on that machine",
+                CheckKind::SecondStore => "copy what you need, and delete that file; the node then erases the store",
                 CheckKind::MetadataDiskFull => "make room there, or move the data directory to a larger disk",
                 _ => "add a disk or a node, or delete objects",
             };

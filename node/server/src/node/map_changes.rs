@@ -26,6 +26,7 @@ use tokio::sync::watch;
 use crate::cluster_map::ClusterMap;
 use crate::identity::Identity;
 use crate::links::DatacenterLinks;
+use crate::node::founding::Founding;
 use crate::node::replication::{peer_datacenter, peer_node};
 use crate::secrets::SecretExchange;
 
@@ -43,6 +44,7 @@ pub(super) struct MapChanges {
     pub meta: Meta,
     pub replication: Replication,
     pub identity: Arc<Mutex<Identity>>,
+    pub founding: Founding,
     pub seen: Seen,
 }
 
@@ -106,6 +108,10 @@ impl MapChanges {
     }
 
     async fn take_over(&self) -> Result<()> {
+        if self.map.has_grown() && self.founding.is_assumed() {
+            let founding = self.founding.clone();
+            meridian_env::spawn_blocking(move || founding.confirm()).await??;
+        }
         let datacenters = self.map.datacenters();
         let (own, others) = datacenters.split_first().expect("the own datacenter is configured");
         // Update the accepted certificates before the links, so that connections to a new node succeed and connections

@@ -15,6 +15,7 @@ use meridian_volume::VOLUME_HEADER_SIZE;
 use parking_lot::Mutex;
 
 use crate::identity::{Identity, IdentityError};
+use crate::node::founding::Founding;
 use crate::node::recovery::Signal;
 
 /// How long the writes that already have their stamps may take to be stored.
@@ -24,11 +25,12 @@ const WRITES_WAIT: Duration = Duration::from_secs(5);
 pub(super) fn watch(
     replication: Replication,
     identity: Arc<Mutex<Identity>>,
+    founding: Founding,
     restart: Signal,
 ) -> impl Future<Output = ()> {
     let unconfirmed = identity.lock().unconfirmed().map(|bound| (bound, own_lengths(&replication.local)));
     async move {
-        match judge(&replication, &identity, unconfirmed).await {
+        match judge(&replication, &identity, founding, unconfirmed).await {
             Ok(true) => _ = restart.send_replace(true),
             Ok(false) => {}
             Err(error) => tracing::error!(%error, "can't record whether this disk is an old copy; restart the node"),
@@ -40,8 +42,22 @@ pub(super) fn watch(
 async fn judge(
     Replication { local, lanes, peers, .. }: &Replication,
     identity: &Arc<Mutex<Identity>>,
+    founding: Founding,
     unconfirmed: Option<(Timestamp, BTreeMap<VolumeId, u64>)>,
 ) -> Result<bool> {
+    if local.config.is_assumed_new {
+        let report = lanes.first_report().await;
+        let is_second_store = move || -> Result<bool> {
+            let is_second = report.remembered.is_some() && founding.disprove(report.applied_through)?;
+            founding.confirm().map(|()| is_second)
+        };
+        if meridian_env::spawn_blocking(is_second_store).await?? {
+            return Ok(true);
+        }
+        if unconfirmed.is_none() {
+            local.set_disk_current(true);
+        }
+    }
     if let Some((bound, lengths)) = unconfirmed {
         let report = lanes.first_report().await;
         if identity.lock().has_missed(&report, bound) && peers.siblings().is_empty() {
@@ -79,7 +95,7 @@ async fn record(
 }
 
 /// The lengths of this datacenter's volumes that are not empty.
-fn own_lengths(local: &Local) -> BTreeMap<VolumeId, u64> {
+pub(super) fn own_lengths(local: &Local) -> BTreeMap<VolumeId, u64> {
     let sealed = local.volumes.sealed_lengths().into_iter().map(|(volume, ..)| volume);
     let own = sealed.chain(local.volumes.growing_lengths().into_keys()).filter(|it| it.datacenter() == local.own());
     let lengths = own.filter_map(|volume| Some((volume, local.volumes.state(volume)?.durable)));

@@ -62,7 +62,8 @@ impl ReplicationParts {
         let maintenance =
             Maintenance::start(self.maintenance, &replication, replicas, stored, services, &workers.serving);
         self.service.set(replication.clone());
-        workers.serving.task("detect an old disk", old_disk::watch(replication.clone(), self.identity, restart));
+        let watch = old_disk::watch(replication.clone(), self.identity, consensus.founding.clone(), restart);
+        workers.serving.task("detect an old disk", watch);
         Ok((replication, maintenance))
     }
 }
@@ -110,6 +111,7 @@ pub fn replication_config(config: &NodeConfig, boot_counter: u64, timings: LinkT
         datacenter_name: config.datacenter.name.clone(),
         boot_counter,
         is_confirmed: true,
+        is_assumed_new: false,
         joins: config.datacenter_joins,
         peers: config.others.iter().map(peer_datacenter).collect(),
         siblings: siblings.map(peer_node).collect(),

@@ -72,7 +72,9 @@ impl FileSystem for RealFileSystem {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(directory).map_err(failed)? {
             let entry = entry.map_err(failed)?;
-            if let (true, Ok(name)) = (entry.file_type().map_err(failed)?.is_file(), entry.file_name().into_string()) {
+            let kind = entry.file_type().map_err(failed)?;
+            let is_file = kind.is_file() || (kind.is_symlink() && entry.path().is_file());
+            if let (true, Ok(name)) = (is_file, entry.file_name().into_string()) {
                 names.push(name);
             }
         }

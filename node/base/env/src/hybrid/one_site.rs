@@ -86,7 +86,7 @@ impl HybridClock {
         self.shared.site.probation_ms_max.store(ms_max, Ordering::Relaxed);
     }
 
-    /// Says whether the cluster has no other datacenter. Call it before the first stamp, and when that may have changed.
+    /// Says whether the cluster has no other datacenter. Call it before the first stamp, and again regularly.
     pub fn set_alone(&self, is_alone: bool) {
         let is_alone = is_alone && !Planted::UnconfirmedTimeTrusted.is_enabled();
         let site = &self.shared.site;

@@ -12,7 +12,7 @@
 //! it does after a rollback.
 
 use meridian_index::kv::{KvRead, Overlay};
-use meridian_types::{DatacenterId, Epoch, FeatureLevel, Incarnation, NeedleKey, NodeId, VolumeId};
+use meridian_types::{DatacenterId, Epoch, FeatureLevel, Incarnation, NeedleKey, NodeId, RequestId, VolumeId};
 
 use super::command::{Refusal, Response};
 use super::error::ControlError;
@@ -131,4 +131,13 @@ pub fn remembered_boot(
         }
         _ => None,
     })
+}
+
+/// The session of the last recorded boot of a node of this datacenter. No two boots have the same.
+///
+/// # Errors
+/// `Damaged` when the row can't be read.
+pub fn remembered_session(view: &dyn KvRead, node: NodeId) -> Result<Option<RequestId>, ControlError> {
+    let row = Row::read(view, &node_key(node)).map_err(|error| ControlError::Damaged { reason: error.to_string() })?;
+    Ok(if let Some(Row::Node(node)) = row { Some(node.session) } else { None })
 }
