@@ -9,7 +9,8 @@ use meridian_admin_api::{AddedDatacenter, AdminApi, DatacenterEntry, DatacenterL
 use meridian_admin_client::AdminClient;
 use meridian_server::UsageError;
 use meridian_server::setup::new_datacenter::{ClusterFiles, DatacenterPlan};
-use meridian_types::{short_bytes, short_count, short_duration};
+use meridian_topology::check_fit;
+use meridian_types::{DatacenterId, DatacenterName, ReplicaCode, short_bytes, short_count, short_duration};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -103,6 +104,7 @@ async fn add(connection: &ConnectionArgs, args: &AddDatacenterArgs) -> Result<Ex
             short_bytes(bytes_to_copy)
         ));
     }
+    check_named_code(&client, &entry).await?;
     let mut addition = Addition {
         name: args.name.clone(),
         id: None,
@@ -117,6 +119,20 @@ async fn add(connection: &ConnectionArgs, args: &AddDatacenterArgs) -> Result<Ex
         addition.configs = files.write(&added, &entry, args.public_address.as_ref())?;
     }
     report(connection, &addition)
+}
+
+/// Says so if the default code does not follow the cluster. Refuses nodes that are too few for it, also in a dry run.
+async fn check_named_code(client: &AdminClient, entry: &DatacenterEntry) -> Result<()> {
+    let standard = client.list_classes().await?.into_iter().find(|class| class.name == "STANDARD");
+    let Some(code) = standard.and_then(|class| class.replication?.parse::<ReplicaCode>().ok()) else { return Ok(()) };
+    let name: DatacenterName = entry.name.parse().map_err(|error| UsageError(format!("{error}")))?;
+    let fits = check_fit(code, (DatacenterId::new(1)?, &name), entry.nodes.iter().map(|node| node.rack.as_str()));
+    fits.map_err(|error| UsageError(format!("the replica code {error}; change --nodes or --racks")))?;
+    remark(format!(
+        "The default replica code is {code}. For a copy in every datacenter, now and later: meridian class set \
+         STANDARD --replication auto"
+    ));
+    Ok(())
 }
 
 fn plan(args: &AddDatacenterArgs) -> DatacenterPlan {

@@ -152,7 +152,7 @@ const FEATURES: &[Feature] = &[
     Feature {
         names: &["STORAGE_CLASS_*", "ERASURE_*", "DISTRIBUTED_*", "ETCD_*", "DNS_WEBHOOK_*", "PUBLIC_IPS"],
         defaults: &["EC:0", "availability", "off", "false", "no"],
-        advice: "one node keeps one copy; for more, use `meridian node add` and `meridian bucket set --replication`",
+        advice: "the copies follow the disks and nodes; see `meridian node add` and `meridian class`",
     },
     Feature {
         names: &["COMPRESS*"],
