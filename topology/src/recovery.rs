@@ -41,6 +41,16 @@ pub fn has_majority(replicas: &BTreeMap<NodeId, LogEnd>) -> bool {
     latest.is_some_and(|end| !end.voters.is_empty() && end.voters.iter().all(is_enough))
 }
 
+/// Whether every majority has included a survivor, so that the latest log has all that was ever committed. That is so
+/// for one of two voters. The log of a lone member proves nothing: it may be from an old disk, or restarted already.
+pub fn has_all_commits(replicas: &BTreeMap<NodeId, LogEnd>) -> bool {
+    let votes = |node: &&NodeId| replicas.get(*node).is_some_and(|end| end.may_vote);
+    let is_enough =
+        |voters: &BTreeSet<NodeId>| voters.len() > 1 && voters.iter().filter(votes).count() * 2 >= voters.len();
+    let latest = replicas.values().max_by_key(|end| (end.group, end.last));
+    latest.is_some_and(|end| !end.voters.is_empty() && end.voters.iter().all(is_enough))
+}
+
 /// Whether a recovery restarts the group. A group is restarted too if a replica knows only one member, which loses
 /// nothing: an interrupted recovery may have made it so, and the other replicas may not know that yet.
 pub fn needs_restart(replicas: &BTreeMap<NodeId, LogEnd>) -> bool {
@@ -67,6 +77,14 @@ mod tests {
         let split = of([(1, end((3, 90), &[&[1, 2, 3]])), (2, LogEnd { group: 24, ..end((2, 50), &[&[1, 2, 3]]) })]);
         assert_eq!(latest_replica(&split), Some(NodeId(2)), "the old group has not changed the partition since");
         assert_eq!((latest_replica(&of([])), needs_restart(&of([]))), (None, true));
+    }
+
+    #[test]
+    fn one_of_two_voters_has_all_commits_and_one_of_three_has_not() {
+        let has_all = |voters: &[&[u32]]| has_all_commits(&of([(1, end((2, 5), voters))]));
+        assert!(has_all(&[&[1, 2]]));
+        assert!(!has_all(&[&[1, 2, 3]]) && !has_all(&[&[2]]) && !has_all(&[&[1]]));
+        assert!(!has_all(&[&[1, 2], &[2]]), "2 may have gone on alone");
     }
 
     #[test]

@@ -14,6 +14,7 @@ mod filling;
 mod forgetting;
 mod leaving;
 mod loss_confirmation;
+pub(crate) mod loss_marks;
 mod lost_bytes;
 mod lost_history;
 mod lost_vdisks;

@@ -46,6 +46,7 @@ pub use admin_relay::{AdminHandler, AdminRelay};
 pub use booting::{PeerReports, query_peers};
 pub use config::{PeerDatacenter, PeerNode, ReplicationConfig, ReplicationLimits};
 pub use datacenters::Datacenters;
+pub use datacenters::loss_marks::LossMarks;
 pub use drill::{Drill, LINKS_CLOSED_MS_MAX};
 pub use driver::Replication;
 pub use error::{ReplicationError, in_words, reason_of};

@@ -11,6 +11,7 @@ use meridian_simulator::Link;
 use meridian_vdisk::{BucketStore, Host, Nodes, Store};
 use tokio::time::timeout;
 
+use super::protection::recovery::{recover, replace};
 use super::scene::{Scene, pass};
 use super::{Scenario, scenario, shape};
 use crate::cluster::EVENTUALLY;
@@ -44,6 +45,8 @@ pub fn all() -> Vec<Scenario> {
         limited!(vdisk_remote_acks_of_several_nodes, shape(2, 3).groups(2)),
         limited!(vdisk_survivor_crashes_after_its_ack, shape(2, 1)),
         limited!(vdisk_in_a_rebuilt_datacenter, shape(2, 1).partitions(2)),
+        limited!(vdisk_loses_writes_without_a_trace, shape(2, 1).partitions(2)),
+        limited!(vdisk_after_a_recovery, shape(1, 3).partitions(2).code([0, 0, 2])),
         limited!(vdisk_leaves_a_removed_datacenter, shape(2, 1)),
         limited!(vdisk_outlives_a_cluster_key, shape(2, 1).partitions(2).with("timing", "write_ms_max", 5000)),
     ]
@@ -289,6 +292,52 @@ async fn vdisk_in_a_rebuilt_datacenter(scene: Scene<'_>) -> Result<()> {
     await_reclaim(scene).await?;
     disk.recover(scene.0, &host).await?;
     use_disk(scene, &disk, &host, &mut random).await
+}
+
+/// The disk is refused with the name of its snapshot, and works again after the restore.
+async fn is_refused_until_restored(scene: Scene<'_>, disk: &TestedDisk, host: &Host) -> Result<()> {
+    let request = AttachVdisk { host: host.name.clone(), force: true, ..AttachVdisk::default() };
+    let refusal = host.admin.attach(&disk.id, &request).await.map(drop).map_err(|error| error.to_string());
+    let is_refused = refusal.as_ref().is_err_and(|text| text.contains("its snapshot rescue-"));
+    check!(scene, "C23", SUBJECT, is_refused, "a disk that may have lost writes is attached: {refusal:?}");
+    disk.recover(scene.0, host).await?;
+    use_disk(scene, disk, host, &mut Random::new(unix_ms())).await
+}
+
+/// A whole attachment is lost: first with an old disk, and then with all disks.
+async fn vdisk_loses_writes_without_a_trace(scene: Scene<'_>) -> Result<()> {
+    let (disk, host, mut random) = begin(scene, false).await?;
+    use_disk(scene, &disk, &host, &mut random).await?;
+    scene.change_disks("dc-a", DiskChange::Backup).await?;
+    scene.start("dc-a");
+    for change in [DiskChange::Restore, DiskChange::Wipe] {
+        scene.settle().await?;
+        let promised = await_recovery_point(scene, &disk, &host).await?;
+        let cut = scene.cut_off(&scene.at("dc-a"))?;
+        use_disk(scene, &disk, &host, &mut random).await?;
+        scene.change_disks("dc-a", change).await?;
+        disk.excuse_from(promised);
+        scene.heal_links(cut)?;
+        scene.start("dc-a");
+        scene.settle().await?;
+        is_refused_until_restored(scene, &disk, &host).await?;
+    }
+    Ok(())
+}
+
+/// The survivor can't know whether the others had acknowledged more. The operator comes after the window has passed.
+async fn vdisk_after_a_recovery(scene: Scene<'_>) -> Result<()> {
+    let (disk, host, mut random) = begin(scene, false).await?;
+    use_disk(scene, &disk, &host, &mut random).await?;
+    let before = disk.snapshot(scene.0, &host).await?;
+    pass(10).await;
+    scene.kill("dc-a-2,dc-a-3").await?;
+    pass(90).await;
+    recover(scene, "dc-a-1", "dc-a-2,dc-a-3").await?;
+    replace(scene, "dc-a-1", 2..4).await?;
+    scene.settle().await?;
+    disk.read(scene.0, &host, Some(&before)).await?;
+    is_refused_until_restored(scene, &disk, &host).await
 }
 
 /// `dc remove` waits for the move, and the move loses nothing.

@@ -472,8 +472,8 @@ impl RaftHost {
     }
 
     /// Sets whether this node accepts the leadership of a group from another voter. A node that can't stamp writes
-    /// declines, and must call `yield_leads`. Such a node still starts an election if no other voter does, because reads
-    /// need a leader.
+    /// declines, and must call `yield_leads`. Such a node still starts an election if no other voter does, because
+    /// reads need a leader.
     pub fn set_takes_leads(&self, takes: bool) {
         self.declines_leads.store(!takes, Ordering::Relaxed);
     }

@@ -9,14 +9,13 @@
 use std::collections::BTreeMap;
 
 use meridian_admin_api::{DepartureRequest, LostHistory, LostWritePage};
-use meridian_index::{
-    DatacenterState, HoldChange, HoldLoss, HoldOperation, HoldRefusal, HoldRow, Operation, Outcome, Refusal, query,
-};
-use meridian_types::{BucketId, DatacenterId, PartitionId, Timestamp};
+use meridian_index::{DatacenterState, HoldRow, query};
+use meridian_types::{DatacenterId, PartitionId, Timestamp};
 use tokio::time::Instant;
 
 use super::Datacenters;
 use super::forgetting::{Cursor, PAGE_TIME, ROWS_IN_STEP};
+use super::loss_marks::LossMarks;
 use crate::error::ReplicationError;
 
 pub(super) const READ: &str = "read a partition";
@@ -29,26 +28,13 @@ impl Datacenters {
         }
         Box::pin(self.rescue_disks(lost)).await?;
         for hold in Box::pin(self.holds_beyond_logs(lost)).await? {
-            let change = HoldChange::Lose { id: hold.id, loss: HoldLoss::Found };
-            let name = self.local.hold_name(&hold);
-            match self.change_hold(hold.bucket, change).await? {
-                Outcome::Hold(Ok(())) => tracing::error!(bucket = %hold.bucket_name, name, "a hold has lost writes"),
-                Outcome::Refused(Refusal::NoSuchBucket) | Outcome::Hold(Err(HoldRefusal::NotFound)) => {}
-                other => {
-                    let reason = format!("its {name} can't be marked now: {other:?}");
-                    return Err(Self::conflict(&self.peers.name_of(lost), reason));
-                }
-            }
+            self.loss_marks(lost).lose(&hold).await?;
         }
         Ok(())
     }
 
-    pub(super) async fn change_hold(&self, bucket: BucketId, change: HoldChange) -> Result<Outcome, ReplicationError> {
-        let change =
-            Operation::Hold(Box::new(HoldOperation::Change { bucket, grace_ms: 0, is_by_admin: true, change }));
-        let (request, datacenter) = (meridian_env::entropy::request_id(), self.local.own());
-        let outcome = self.local.meta.propose(PartitionId::CATALOG, request, change, Timestamp::ZERO).await;
-        outcome.map_err(|source| ReplicationError::Meta { what: "change a snapshot", datacenter, source })
+    pub(super) fn loss_marks(&self, lost: DatacenterId) -> LossMarks<'_> {
+        LossMarks { meta: &self.local.meta, own: self.local.own(), name: self.peers.name_of(lost) }
     }
 
     /// The holds that `mark_lost_holds` has yet to mark.

@@ -2,15 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use meridian_index::{
-    BucketRow, ClassRow, DESCRIPTOR_KEY, DocumentKind, Having, HoldChange, HoldId, HoldKind, HoldRefusal, Moment,
-    Outcome, PARTIAL_RESCUE_SUFFIX, RESCUE_PREFIX, query,
-};
-use meridian_types::{BucketId, DatacenterId, ObjectKey, PartitionId, Timestamp, partition_of};
-use serde::Deserialize;
+use meridian_index::{BucketRow, ClassRow, DocumentKind, Having, Moment, query};
+use meridian_types::{BucketId, DatacenterId, PartitionId, Timestamp};
 
 use super::Datacenters;
 use super::forgetting::ROWS_IN_STEP;
+use super::loss_marks::{Owners, RescuePoint};
 use super::lost_history::READ;
 use crate::error::ReplicationError;
 
@@ -23,30 +20,8 @@ enum Rescue {
     BeforeHole,
     /// The data watermark, although bytes below it are lost.
     Partial,
-}
-
-/// The part of a disk's descriptor that says who has written the disk (docs/formats/disk-descriptor.md).
-#[derive(Deserialize)]
-struct Owners {
-    owner: DatacenterId,
-    needs: BTreeMap<DatacenterId, Timestamp>,
-}
-
-impl Owners {
-    fn read(metadata: &[(String, String)]) -> Option<Self> {
-        let (_, text) = metadata.iter().find(|(name, _)| name == "descriptor")?;
-        serde_json::from_slice(hex::decode(text).ok()?.strip_prefix(b"1 ")?).ok()
-    }
-
-    /// Includes the writes of `lost` up to `time`. Earlier owners may have written after that. Their writes are
-    /// included too, unless they follow a lost one.
-    fn moment(&self, lost: DatacenterId, time: Timestamp) -> Moment {
-        let end = self.needs.values().copied().fold(time, Timestamp::max);
-        if end == time || self.needs.get(&lost).is_some_and(|needed| *needed > time) {
-            return Moment::at(time);
-        }
-        Moment { time: end, others: BTreeMap::from([(lost, time)]) }
-    }
+    /// What has survived, because history does not reach back to the watermark.
+    Present,
 }
 
 impl Datacenters {
@@ -73,8 +48,9 @@ impl Datacenters {
                 let reason = format!("the recovery point of the disk {} has just moved", disk.name);
                 return Err(Self::conflict(&self.peers.name_of(lost), reason));
             }
-            // The watermark is older than all history. A retry would block the recovery for ever.
-            tracing::error!(disk = %disk.name, "the disk has lost writes, and has no recovery point");
+            if !self.rescue(&disk, lost, time, Rescue::Present).await? {
+                return Err(Self::conflict(&self.peers.name_of(lost), format!("{} can't be marked now", disk.name)));
+            }
         }
         Ok(())
     }
@@ -107,25 +83,13 @@ impl Datacenters {
         rescue: Rescue,
     ) -> Result<bool, ReplicationError> {
         let Some(moment) = self.rescue_moment(disk.id, lost, time, rescue).await? else { return Ok(true) };
-        let suffix = if rescue == Rescue::Partial { PARTIAL_RESCUE_SUFFIX } else { "" };
-        let (id, name) =
-            (HoldId(meridian_env::entropy::secret()), format!("{RESCUE_PREFIX}{}{suffix}", time.unix_ms()));
-        let kind = HoldKind::Snapshot { name: name.clone(), turn: None };
-        let mut outcome = self.change_hold(disk.id, HoldChange::Add { id, kind, moment, is_incomplete: false }).await?;
-        if outcome == Outcome::Hold(Ok(())) {
-            let watermark = time.max(self.stable.holds_arrived());
-            outcome = self.change_hold(disk.id, HoldChange::Confirm { id, watermark, locked_until_unix_ms: 0 }).await?;
-        }
-        match outcome {
-            Outcome::Hold(Ok(())) => tracing::error!(disk = %disk.name, name, "restore the disk to this snapshot"),
-            Outcome::Hold(Err(HoldRefusal::NameTaken)) => {}
-            Outcome::Hold(Err(HoldRefusal::Unprotected)) => return Ok(false),
-            other => {
-                let reason = format!("the recovery point of the disk {} can't be kept now: {other:?}", disk.name);
-                return Err(Self::conflict(&self.peers.name_of(lost), reason));
-            }
-        }
-        Ok(true)
+        let point = RescuePoint {
+            time,
+            moment: if rescue == Rescue::Present { Moment::at(self.local.clock.wall()) } else { moment },
+            is_partial: matches!(rescue, Rescue::Partial | Rescue::Present),
+            watermark: time.max(self.stable.holds_arrived()),
+        };
+        self.loss_marks(lost).rescue(disk, &point).await
     }
 
     /// The time up to which the survivors have all writes of `lost` in a class. A datacenter that the class names has
@@ -152,41 +116,23 @@ impl Datacenters {
         time: Timestamp,
         rescue: Rescue,
     ) -> Result<Option<Moment>, ReplicationError> {
-        let key: ObjectKey = DESCRIPTOR_KEY.parse().expect("it is a valid key");
-        let count = self.local.meta.partition_count();
-        let number = partition_of(bucket, &key, count);
-        let descriptor = self.local.query(number, READ, query::Object { bucket, key }).await?;
-        let body = descriptor.as_ref().and_then(|row| row.body());
-        let owners = body.and_then(|body| Owners::read(&body.attributes.user_metadata));
+        let marks = self.loss_marks(lost);
+        let descriptor = marks.descriptor(bucket).await?;
+        let owners = Owners::of(descriptor.as_ref());
         // After a move, the records of the new owner can survive without any of its descriptors.
         let is_owner = owners.as_ref().is_some_and(|it| it.owner == lost);
         if descriptor.is_some_and(|row| row.stamp.datacenter != lost && (!is_owner || row.is_imported())) {
             return Ok(None);
         }
         let moment = Moment { time: Timestamp::MAX, others: BTreeMap::from([(lost, time)]) };
-        for partition in (0..count).map(PartitionId) {
+        // A rebuilt datacenter would attach its disks again, and their last writes may have left no trace here.
+        let continues = is_owner && self.local.state_of(lost).is_accepted() && !marks.has_rescue(bucket).await?;
+        for partition in (0..self.local.meta.partition_count()).map(PartitionId) {
             let omits = query::OmitsWrite { bucket, moment: moment.clone() };
-            if rescue != Rescue::Whole || self.local.query(partition, READ, omits).await? {
+            if rescue != Rescue::Whole || continues || self.local.query(partition, READ, omits).await? {
                 return Ok(Some(owners.map_or(Moment::at(time), |it| it.moment(lost, time))));
             }
         }
         Ok(None)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_rescue_of_a_moved_disk_keeps_the_writes_of_its_earlier_owner() {
-        let text = r#"1 {"disk":"d","size":8192,"owner":2,"state":{"moving":{"from":1}},"needs":{"1":9,"2":4}}"#;
-        let owners = Owners::read(&[("descriptor".to_owned(), hex::encode(text))]).unwrap();
-        let [earlier, lost] = [1, 2].map(|id| DatacenterId::new(id).unwrap());
-        assert_eq!(owners.owner, lost);
-        for (watermark, kept) in [(3, 3), (4, 9), (12, 12)] {
-            let moment = owners.moment(lost, Timestamp::from_raw(watermark));
-            assert_eq!((moment.of(lost).raw(), moment.of(earlier).raw()), (watermark, kept));
-        }
     }
 }

@@ -25,6 +25,8 @@ impl Datacenters {
         let Some(record) = control.repairs().recovery().filter(|it| !it.is_checked && control.is_leader()) else {
             return Ok(());
         };
+        // Every node has done this at its start, unless it failed there or runs an older release.
+        Box::pin(self.loss_marks(self.local.own()).after_recovery(&record)).await?;
         self.renames.complete_renames_of(self.local.own(), Some(record.between)).await?;
         let (mut shared, mut pass, mut needles) = (BTreeSet::new(), Vec::new(), 0);
         for volume in control.volumes() {

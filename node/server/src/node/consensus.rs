@@ -12,14 +12,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use meridian_control::{Control, ControlConfig, Liveness, MissingLimits, Renewal};
+use meridian_control::{Control, ControlConfig, Liveness, MissingLimits, RecoveryRecord, Renewal};
 use meridian_env::{HybridClock, Room};
 use meridian_gossip::{ChitchatMembership, GossipConfig, GossipError, GossipKeys, Member as GossipMember, Membership};
 use meridian_maintenance::ComparisonService;
 use meridian_partitions::{GroupMembers, Meta, MetaConfig};
 use meridian_raft::{HostConfig, RaftHost};
 use meridian_replicas::{ReplicaTimings, Replicas, ReplicasConfig};
-use meridian_replication::{Replication, ReplicationService, serve_bulk};
+use meridian_replication::{LossMarks, Replication, ReplicationService, serve_bulk};
 use meridian_s3::ForwardedRequests;
 use meridian_types::{DatacenterId, NodeId};
 use meridian_volume::VolumeSet;
@@ -204,8 +204,8 @@ impl Consensus {
         let plan = map.groups();
         control.apply_plan(&plan);
         meta.apply_plan(&plan);
-        let recovered =
-            control.repairs().recovery().filter(|record| !record.is_checked).map(|record| record.incarnation);
+        let unchecked = control.repairs().recovery().filter(|record| !record.is_checked);
+        let recovered = unchecked.as_ref().map(|record| record.incarnation);
         if let Some(incarnation) = renewal.map(Renewal::incarnation).max(recovered) {
             // With several nodes, wait longer: some partitions may be led by other nodes that are still starting.
             let wait = if map.started().len() > 1 { Duration::from_millis(JOIN_WAIT_MS_MAX) } else { RENEWAL_WAIT_MAX };
@@ -214,6 +214,10 @@ impl Consensus {
             // This raises the bound above the lost stamps. Without it, the next start repeats the renewal.
             let _ = clock.next_waiting().await;
             identity.renewed()?;
+        }
+        if let Some(record) = unchecked {
+            let marks = LossMarks { meta: &meta, own: config.datacenter.id, name: config.datacenter.name.to_string() };
+            Box::pin(mark_losses(&marks, &record)).await;
         }
         workers.serving.run("follow live nodes", |_| follow_liveness(gossip.watch(), control.clone()));
         workers.serving.spawn(Fitness { host: Arc::clone(&host), storage: storage.clone(), unfit_since: None });
@@ -284,6 +288,19 @@ impl Worker for Fitness {
             host.yield_leads(syncs).await;
         }
         Ok(Next::After(LEAD_LOOK_INTERVAL))
+    }
+}
+
+/// If it fails for long, the node starts anyway, because an operator may have to delete objects to end that. The check
+/// of the recovery then repeats it.
+async fn mark_losses(marks: &LossMarks<'_>, record: &RecoveryRecord) {
+    let began = Instant::now();
+    while let Err(error) = marks.after_recovery(record).await {
+        if began.elapsed() >= RENEWAL_WAIT_MAX {
+            tracing::error!(%error, "the snapshots and disks that the recovery has shortened are not marked yet");
+            return;
+        }
+        tokio::time::sleep(LEAD_LOOK_INTERVAL).await;
     }
 }
 

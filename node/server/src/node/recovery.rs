@@ -524,6 +524,7 @@ impl Recovery {
             settled.map_or(complete_until, |settled| Timestamp::from_unix_ms(settled.unix_ms() + SETTLED_LEAD_MS));
         let now = self.states.values().map(|state| state.wall).max().unwrap_or_default();
         let (kept, origin) = (kept_by_all(elsewhere.volumes.values().flat_map(|kept| &kept.mirrors)), origins[&None]);
+        let has_second_level = self.states.values().any(|state| state.has_second_level);
         let restart = GroupRestart {
             datacenter: own,
             members: self.config.others.iter().map(|other| other.id).chain([own]).collect(),
@@ -535,6 +536,7 @@ impl Recovery {
             kept: kept.clone(),
             incarnation,
             between: (since.min(now), now),
+            complete_until: Some(complete_until).filter(|time| *time < since.min(now) && has_second_level),
         };
         let step = Step::RestartControl(Box::new(restart), (!is_trial).then_some(origin));
         let control: RestartedControl = self.step(origin.0, step).await?;

@@ -7,6 +7,7 @@ use meridian_simulator::Link;
 use serde_json::Value as Json;
 
 use crate::protection::recovery_command;
+use crate::requests::Request;
 use crate::scenarios::layouts::{coded, convert};
 use crate::scenarios::scene::{SIZES, Scene, mentions, pass, put, request, rows};
 use crate::scenarios::{Scenario, scenario, shape};
@@ -16,6 +17,7 @@ pub fn all() -> Vec<Scenario> {
     vec![
         scenario!(four_of_fourteen_nodes_destroyed, coded(1, 14).groups(4).code([0, 0, 2])),
         scenario!(recovery_from_a_survivor_that_was_cut_off, shape(1, 5).groups(4), RecoveryTrustsChunks),
+        scenario!(recovery_shortens_a_snapshot, shape(1, 5).groups(4), LostSnapshotServed),
         scenario!(recovery_takes_the_latest_log, shape(1, 5).code([0, 0, 2]), RecoveryTakesAnyLog),
         scenario!(recovery_is_interrupted_at_every_step, shape(2, 3).groups(2).code([1, 1, 0])),
         scenario!(recovery_is_cancelled_when_the_lost_nodes_return, shape(1, 3).groups(2)),
@@ -118,6 +120,35 @@ async fn recovery_from_a_survivor_that_was_cut_off(scene: Scene<'_>) -> Result<(
         scene.expect(used, &format!("new/{size}"), Some(size)).await?;
     }
     Ok(())
+}
+
+/// The catalog keeps a snapshot, while one group goes back to before its writes. An earlier snapshot stays readable.
+async fn recovery_shortens_a_snapshot(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    let (holders, others) = holders_of_first_group(scene).await;
+    let lost = holders[..2].join(",");
+    let used = &others[1];
+    // Empty objects lose no bytes with the nodes.
+    let write = async |folder: &str| {
+        for key in 0..16 {
+            scene.insist(used, put(&format!("{folder}/{key}"), 0)).await?;
+        }
+        scene.run(used, &format!("snapshot create bucket {folder}")).await.map(drop)
+    };
+    write("early").await?;
+    pass(5).await;
+    let cut = scene.cut_off(&scene.at(&holders[2]))?;
+    pass(10).await;
+    write("late").await?;
+    pass(90).await;
+    scene.kill(&lost).await?;
+    scene.heal_links(cut)?;
+    recover(scene, &others[0], &lost).await?;
+    scene.insist(used, Request::s3("GET", "/bucket--at-early/early/0")).await?;
+    let refusal = scene.call(used, Request::s3("GET", "/bucket--at-late"), 409).await?.text();
+    ensure!(refusal.contains("in a recovery") && refusal.contains("--allow-incomplete"), "{refusal}");
+    scene.run(used, "snapshot delete bucket late").await?;
+    scene.run(used, "snapshot delete bucket early").await.map(drop)
 }
 
 async fn recovery_takes_the_latest_log(scene: Scene<'_>) -> Result<()> {

@@ -17,6 +17,7 @@ use meridian_index::Machine;
 use meridian_index::kv::{KvRead, Overlay};
 use meridian_topology::Policy;
 use meridian_topology::{Group, GroupPlan};
+use meridian_types::encoding::FieldSince;
 use meridian_types::{DatacenterId, Epoch, Incarnation, NodeId, PartitionId, ReplicaCode, Timestamp, VolumeId};
 use meridian_volume::VolumeHeader;
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,9 @@ pub struct RecoveryRecord {
     pub is_checked: bool,
     /// The volumes with needles that rows of several partitions refer to.
     pub shared_volumes: BTreeSet<VolumeId>,
+    /// Writes after this time may be lost. `None` if it is the first time of `between`.
+    #[serde(with = "FieldSince::<2>")]
+    pub complete_until: Option<Timestamp>,
 }
 
 /// A replica of a volume of this datacenter, on a surviving node.
@@ -77,6 +81,8 @@ pub struct GroupRestart {
     /// See `RecoveryRecord`. The incarnation is above all that any node remembers.
     pub incarnation: Incarnation,
     pub between: (Timestamp, Timestamp),
+    #[serde(with = "FieldSince::<2>")]
+    pub complete_until: Option<Timestamp>,
 }
 
 /// The result of a restart.
@@ -186,15 +192,23 @@ impl GroupRestart {
     }
 
     fn note_recovery(&self, view: &mut Overlay<'_>) -> Result<(), ControlError> {
-        let (mut between, mut shared_volumes) = (self.between, BTreeSet::new());
+        let mut record = RecoveryRecord {
+            incarnation: self.incarnation,
+            between: self.between,
+            is_checked: false,
+            shared_volumes: BTreeSet::new(),
+            complete_until: self.complete_until,
+        };
         if let Some(Row::Recovery(earlier)) = Row::read(view, RECOVERY_KEY).map_err(damaged)? {
-            between.0 = if earlier.is_checked { between.0 } else { between.0.min(earlier.between.0) };
-            shared_volumes = earlier.shared_volumes;
+            if !earlier.is_checked {
+                let since = record.between.0.min(earlier.between.0);
+                let complete = record.complete_until.into_iter().chain(earlier.complete_until).min();
+                record.between.0 = since;
+                record.complete_until = complete.filter(|time| *time < since);
+            }
+            record.shared_volumes = earlier.shared_volumes;
         }
-        put(
-            view,
-            Row::Recovery(RecoveryRecord { incarnation: self.incarnation, between, is_checked: false, shared_volumes }),
-        );
+        put(view, Row::Recovery(record));
         Ok(())
     }
 
@@ -400,6 +414,7 @@ mod tests {
             kept: kept.clone(),
             incarnation: Incarnation(renewed_incarnation(kv).unwrap().0.max(4) + 1),
             between: Default::default(),
+            complete_until: None,
         };
         let mut view = Overlay::new(&*kv);
         let restarted = restart.apply(&mut view).unwrap();

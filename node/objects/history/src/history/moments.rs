@@ -174,8 +174,8 @@ impl History {
         if hold.has_lost_writes() && !accepts_loss && !Planted::LostSnapshotServed.is_enabled() {
             let rest = hold.name().map_or_else(|| "THIS-FORK".to_owned(), |name| format!("NEW --at {name}"));
             let message = format!(
-                "this {} may include writes that were lost with a datacenter; to read what has survived, run \
-                 `meridian bucket fork {} {rest} --allow-incomplete`",
+                "this {} may include writes that were lost with a datacenter or in a recovery; to read what has \
+                 survived, run `meridian bucket fork {} {rest} --allow-incomplete`",
                 hold.kind.word(),
                 hold.bucket_name
             );

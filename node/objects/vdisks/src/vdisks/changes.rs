@@ -212,7 +212,8 @@ impl Vdisks {
     pub(super) async fn check_intact(&self, disk: &VdiskBucket) -> Result<(), ObjectError> {
         let Some(rescue) = self.disks.rescue(&disk.row).await? else { return Ok(()) };
         Err(conflict(format!(
-            "the last writes of {} were lost with a datacenter: detach it, and restore or clone its snapshot {}",
+            "the last writes of {} may have been lost with a datacenter or in a recovery: detach it, and restore or \
+             clone its snapshot {}",
             disk.name,
             rescue.name().unwrap_or_default()
         )))

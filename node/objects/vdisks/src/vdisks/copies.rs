@@ -62,6 +62,10 @@ impl Vdisks {
             Source::Failover { of, point_unix_ms } if of == parent.row.name.as_str() => {
                 let (shown, unreadable) =
                     (self.finish_creation(&disk).await?, self.disks.first_unreadable(&disk.row).await?);
+                // What is left of such a disk can be readable, and older than the recovery point.
+                let rescue = self.disks.rescue(&parent.row).await?.and_then(|hold| hold.name());
+                let partial = rescue.filter(|name| name.ends_with(meridian_index::PARTIAL_RESCUE_SUFFIX));
+                let unreadable = unreadable.or(partial.map(|name| format!("the last writes before {name}")));
                 Ok(FailedOver { disk: shown, recovery_point_unix_ms: point_unix_ms, unreadable })
             }
             _ => Err(taken(&name)),

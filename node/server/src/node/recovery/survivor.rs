@@ -12,7 +12,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use async_trait::async_trait;
 use meridian_control::{
-    ControlMachine, DatacenterMap, GroupRestart, SurvivingFile, cluster_maps, renewed_incarnation, take_restarted_map,
+    ControlMachine, DatacenterMap, GroupRestart, SurvivingFile, cluster_maps, feature_level, renewed_incarnation,
+    take_restarted_map,
 };
 use meridian_index::kv::Overlay;
 use meridian_index::{Command, DatacenterRow, ForeignOutcome, IndexMachine, Machine, Response, queries};
@@ -21,8 +22,8 @@ use meridian_replication::query_peers;
 use meridian_replicator::LogHead;
 use meridian_store::{Batch, GroupId};
 use meridian_topology::{DiskState, LogEnd};
-use meridian_types::encoding::{decode_message, encode_message};
-use meridian_types::{DatacenterId, Incarnation, NodeId, PartitionId, Timestamp};
+use meridian_types::encoding::{FieldSince, decode_message, encode_message};
+use meridian_types::{DatacenterId, FeatureLevel, Incarnation, NodeId, PartitionId, Timestamp};
 use meridian_wire::recovery::recovery_server::{Recovery, RecoveryServer};
 use meridian_wire::recovery::{StepReply, StepRequest};
 use meridian_wire::tls::{Identity as TlsIdentity, server_name};
@@ -92,6 +93,9 @@ pub(super) struct NodeState {
     /// An entry for every partition and for control. Where the node has no replica, it describes an empty one.
     pub groups: BTreeMap<GroupName, ReplicaState>,
     pub files: Vec<SurvivingFile>,
+    /// Feature level 2 is in force in this datacenter.
+    #[serde(with = "FieldSince::<2>")]
+    pub has_second_level: bool,
 }
 
 /// A replica after its whole log. On a node that is not stopped: after the entries that it has applied.
@@ -330,6 +334,7 @@ impl Survivor {
         let (incarnation, maps) = self.after_log(&control, GroupId::CONTROL, None, |view| {
             Ok((renewed_incarnation(&*view)?, cluster_maps(&*view)?.into_values().collect()))
         })?;
+        let level = self.after_log(&control, GroupId::CONTROL, None, |view| Ok(feature_level(&*view)?))?;
         let mut groups =
             BTreeMap::from([(None, ReplicaState { end: control.end(), incarnation, ..ReplicaState::default() })]);
         let replicas = StoppedReplica::of_partitions(&self.storage.store, self.config.partitions)?;
@@ -369,6 +374,7 @@ impl Survivor {
             splits: replicas.iter().flat_map(StoppedReplica::splits).map(|at| at.to_partition().0).collect(),
             groups,
             files: files.collect(),
+            has_second_level: level > FeatureLevel::FIRST,
         })
     }
 

@@ -117,6 +117,7 @@ fn rows() -> Vec<Row> {
             between: (Timestamp::from_raw(12), Timestamp::from_raw(13)),
             is_checked: true,
             shared_volumes: [VolumeId::new(2, datacenter(3)).unwrap()].into(),
+            complete_until: None,
         }),
         Row::DroppedRange(DroppedRange {
             first: VolumeId::new(2, datacenter(3)).unwrap(),
