@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use futures::future::try_join_all;
 use meridian_env::Random;
+use meridian_server::setup::single_node::{ServerDirectory, ServerOptions};
 use meridian_simulator::Link;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -22,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::cloud::{self, Cloud};
 use crate::history::{Call, Loss, Site, Value};
 use crate::journal::{Journal, Violation, check};
-use crate::plan::{NEXT_RELEASE, NO_CACHE, Settings, pick};
+use crate::plan::{NEXT_RELEASE, NO_CACHE, Origin, Settings, pick};
 use crate::requests::Connections;
 use crate::testbed::{Machine, Stop, Testbed};
 
@@ -30,6 +31,8 @@ use crate::testbed::{Machine, Stop, Testbed};
 pub const EVENTUALLY: Duration = Duration::from_secs(300);
 /// How long a node that has ended by itself stays down.
 const RESTART_PAUSE: Duration = Duration::from_secs(3);
+/// A status that takes longer is not green.
+const STATUS_TIME_MAX: Duration = Duration::from_secs(30);
 /// The most tasks and connections of one node (C9).
 const RESOURCES_MAX: (usize, usize) = (3000, 1000);
 
@@ -83,8 +86,8 @@ pub struct Cluster {
     pub has_shrunk: Cell<bool>,
     /// A disk has been nearly full since the backups were last up to date. Expiries then do not wait for them.
     pub was_full: Cell<bool>,
-    /// Whether a class has had a code across datacenters, or a list of them.
-    pub has_partial_copies: Cell<bool>,
+    /// Locked by the operation that runs.
+    pub operator: Mutex<()>,
     /// Whether new nodes have the artificial feature level.
     pub is_upgraded: Cell<bool>,
     /// When each takeover of a home began.
@@ -98,6 +101,10 @@ pub struct Cluster {
     names: RefCell<BTreeSet<String>>,
     /// Each fault of the network, with the pairs of machines that it affects.
     link_faults: RefCell<BTreeMap<usize, (Pairs, Link)>>,
+    /// The faults among these that `supervise` ends, each with its time.
+    link_fault_ends: RefCell<BTreeMap<usize, Duration>>,
+    /// Every command that was run, whatever its outcome.
+    typed: RefCell<BTreeSet<String>>,
     values: RefCell<BTreeSet<usize>>,
     counter: Cell<usize>,
 }
@@ -108,14 +115,17 @@ const SEGMENTS_MAX: usize = 6;
 type Pairs = BTreeSet<(usize, usize)>;
 
 impl Cluster {
-    /// Writes the cluster's directory with `meridian init`. The nodes start when `supervise` runs.
+    /// Writes the cluster's directory as `meridian init` or `meridian server` does. The nodes start when `supervise` runs.
     pub async fn create(settings: Settings, testbed: Box<dyn Testbed>, journal: Journal) -> Result<Self> {
-        let Settings { datacenters, nodes, partitions, .. } = settings;
-        let (racks, code) = (settings.racks(), settings.code_text());
-        let shape = format!("--datacenters {datacenters} --nodes {nodes} --racks {racks} --partitions {partitions}");
-        run_command(&format!("init --dir cluster {shape} --replication {code}"))
-            .await
-            .map_err(|error| anyhow!(error))?;
+        let Settings { datacenters, nodes, racks, .. } = settings;
+        if settings.origin == Origin::Server {
+            let partitions = (!settings.is_plain).then_some(settings.partitions.try_into()?);
+            ServerDirectory::open(Path::new("cluster"), &ServerOptions { partitions, ..ServerOptions::default() })?;
+        } else {
+            let shape = format!("--datacenters {datacenters} --nodes {nodes} --racks {racks}");
+            let line = format!("init --dir cluster {shape}{}", settings.storage_options());
+            run_command(&line).await.map_err(|error| anyhow!(error))?;
+        }
         let (connections, began) = (Connections::new(&ready_file()?)?, Instant::now());
         let (losses, wrong_clock, has_shrunk, was_full, nodes, names, link_faults, values, counter) =
             Default::default();
@@ -133,13 +143,15 @@ impl Cluster {
             has_shrunk,
             was_full,
             is_upgraded: Cell::new(false),
-            has_partial_copies: Cell::new(false),
+            operator: Mutex::default(),
             takeovers: RefCell::default(),
             began,
             settled: RefCell::default(),
             nodes,
             names,
             link_faults,
+            link_fault_ends: RefCell::default(),
+            typed: RefCell::default(),
             values,
             counter,
         };
@@ -161,8 +173,12 @@ impl Cluster {
                 }
                 let home: PathBuf = ["cluster", &datacenter.name, &name].iter().collect();
                 let port = node["s3"].as_str().and_then(|url| url.rsplit(':').next()).context("a port")?.parse()?;
-                let machine = Machine { number: self.names.borrow().len(), name, home, port };
-                machine.set(NO_CACHE)?;
+                let number = self.names.borrow().len();
+                let server = (number == 1 && self.settings.origin == Origin::Server).then(|| "cluster".into());
+                let machine = Machine { number, name, home, port, server };
+                if !self.settings.is_plain {
+                    machine.set(NO_CACHE)?;
+                }
                 self.settings.options.iter().try_for_each(|option| machine.set(*option))?;
                 if self.is_upgraded.get() {
                     machine.set(NEXT_RELEASE)?;
@@ -181,7 +197,7 @@ impl Cluster {
         run(format!("init --dir other --datacenters 1 --partitions 1 --port-base {PORT}")).await?;
         let (name, home) = ("other".to_owned(), "other/dc-a/dc-a-1".into());
         self.names.borrow_mut().insert(name.clone());
-        let machine = Machine { number: self.names.borrow().len(), name: name.clone(), home, port: PORT };
+        let machine = Machine { number: self.names.borrow().len(), name: name.clone(), home, port: PORT, server: None };
         self.testbed.add(&machine)?;
         self.testbed.start(&machine).await?;
         run(format!("user create owner {} --ready-file other/ready.json", key_options()?)).await?;
@@ -223,6 +239,8 @@ impl Cluster {
                     check!(self, "C9", "", is_bounded, "{name} has {tasks} tasks and {connections} connections");
                 }
             }
+            let ended: Vec<_> = self.link_fault_ends.borrow_mut().extract_if(.., |_, end| *end <= self.now()).collect();
+            ended.into_iter().try_for_each(|(id, _)| self.heal_links(id))?;
             sleep(Duration::from_millis(100)).await;
         }
         Ok(())
@@ -279,6 +297,14 @@ impl Cluster {
     /// Cuts all links between `nodes` and the others. Returns the argument for `heal_links`.
     pub fn cut_off(&self, nodes: &[Rc<Node>]) -> Result<usize> {
         self.impair_links(nodes, &self.nodes_except(nodes), true, Link::CUT)
+    }
+
+    /// Adds `fault` to all links of `nodes`. It ends by itself, so it can outlast the operation that has added it.
+    pub fn impair_for(&self, nodes: &[Rc<Node>], fault: Link, lasts: Duration) -> Result<()> {
+        self.note(format!("{fault:?} at {} until {:.3}", names(nodes), (self.now() + lasts).as_secs_f64()));
+        let id = self.impair_links(nodes, &self.nodes_except(nodes), true, fault)?;
+        self.link_fault_ends.borrow_mut().insert(id, self.now() + lasts);
+        Ok(())
     }
 
     pub fn heal_links(&self, id: usize) -> Result<()> {
@@ -360,7 +386,37 @@ impl Cluster {
             1..20 => random.between(60_000, 300_000),
             _ => random.between(16, 12_000),
         };
-        Value((size as usize..).find(|size| self.values.borrow_mut().insert(*size)).expect("the range has no end"))
+        self.unused_value(size as usize..)
+    }
+
+    /// The first of `sizes` that this run has not used yet.
+    pub fn unused_value(&self, mut sizes: impl Iterator<Item = usize>) -> Value {
+        Value(sizes.find(|size| self.values.borrow_mut().insert(*size)).expect("the range has no end"))
+    }
+
+    /// Whether a command has contained `text`.
+    pub fn has_typed(&self, text: &str) -> bool {
+        self.typed.borrow().iter().any(|line| line.contains(text))
+    }
+
+    /// Whether a class has had a code across datacenters, or a list of them.
+    pub fn has_partial_copies(&self) -> bool {
+        self.has_typed("scope=across") || self.has_typed("--datacenters")
+    }
+
+    /// Whether the operator has said where copies go, and so may have asked for less than the default.
+    pub fn may_be_weakened(&self) -> bool {
+        self.settings.named_code().is_some() || self.has_partial_copies()
+    }
+
+    /// The copies that a write gets in other datacenters.
+    pub fn remote_copies(&self) -> u64 {
+        self.settings.remote_copies(self.datacenters().len() as u64)
+    }
+
+    /// The copies that a write to `datacenter` gets there.
+    pub fn local_copies(&self, datacenter: &Datacenter) -> u64 {
+        self.settings.local_copies(self.nodes_of(datacenter).len() as u64)
     }
 
     /// Whether a write may have been lost with a datacenter.
@@ -394,7 +450,7 @@ impl Cluster {
 
     /// Whether datacenters have left, and some data can have no second one among the others.
     pub fn is_short_of_datacenters(&self) -> bool {
-        self.has_shrunk.get() && (self.datacenters().len() < 2 || self.has_partial_copies.get())
+        self.has_shrunk.get() && (self.datacenters().len() < 2 || self.has_partial_copies())
     }
 
     /// Whether a write was acknowledged, and must not be lost.
@@ -411,10 +467,15 @@ impl Cluster {
     /// Runs `meridian` with the words of `line`, against `node` or the node that the command chooses. Returns its
     /// output, which is an error unless the exit code is 0.
     pub async fn command(&self, node: Option<&Node>, line: &str) -> Result<String, String> {
-        self.has_partial_copies.update(|has| has || line.contains("scope=across") || line.contains("--datacenters"));
+        self.typed.borrow_mut().insert(line.to_owned());
         let outcome = run_command(&addressed(node, line)).await;
         outcome
             .map_err(|output| format!("`{line}` at {}: {output}", node.map_or("any node", |node| &node.machine.name)))
+    }
+
+    /// Whether `status` exits with 0 at `node`.
+    pub async fn is_green(&self, node: &Node) -> bool {
+        matches!(timeout(STATUS_TIME_MAX, self.command(Some(node), "status")).await, Ok(Ok(_)))
     }
 
     /// What a command prints with `--json`, whatever its exit code. If that is no JSON, it is returned as a string.

@@ -23,6 +23,13 @@ impl DataDisks<'_> {
         own.and_then(|node| node["disks"].as_array().cloned()).ok_or_else(|| listing.to_string())
     }
 
+    /// The paths of the disks that take objects.
+    pub async fn active(self) -> Result<Vec<String>> {
+        let disks = self.0.eventually("C17", "", async || self.list().await).await?;
+        let active = disks.iter().filter(|disk| disk["state"] == "active");
+        Ok(active.filter_map(|disk| disk["path"].as_str()).map(str::to_owned).collect())
+    }
+
     /// Runs each `disk VERB NODE PATH` until the disk at `path` has `state`. `None` means that it is not listed.
     async fn reach(self, path: &str, state: Option<&str>, commands: &[(&str, &str)]) -> Result<()> {
         let Self(cluster, node) = self;

@@ -64,10 +64,13 @@ impl Loss {
 pub struct Value(pub usize);
 
 impl Value {
-    /// A value can be compressed if its size leaves the remainder 3 when it is divided by 4.
+    pub fn can_be_compressed(self) -> bool {
+        self.0 % 4 == 3
+    }
+
     pub fn bytes(self) -> Bytes {
         // The period is a prime number, so that a block in the wrong place does not look right.
-        let period = if self.0 % 4 == 3 { 251 } else { 65_537 };
+        let period = if self.can_be_compressed() { 251 } else { 65_537 };
         let mut random = Random::new(self.0 as u64);
         let bytes = std::iter::repeat_with(|| random.next_u64().to_le_bytes()).flatten();
         let block: Vec<u8> = bytes.take(self.0.min(period)).collect();

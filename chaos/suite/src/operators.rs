@@ -1,7 +1,12 @@
 //! The operators. They use the shipped commands, interrupt them at random, and repeat them until they succeed (C17).
 //!
-//! Invariant: one operation runs at a time, and the cluster has settled before it. An operation destroys only what the
-//! replica code is meant to survive. It does nothing if the cluster has become too small for it.
+//! Invariant: one operation runs at a time, and the cluster has settled before it; only `DestroyOne` waits for no more
+//! than a green status. An operation destroys only what the cluster is meant to survive. It does nothing if the cluster
+//! has become too small for it.
+
+mod asking;
+mod growth;
+mod one_loss;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,11 +22,11 @@ use crate::data_disks::DataDisks;
 use crate::faults::stop_for;
 use crate::history::Loss;
 use crate::journal::check;
-use crate::plan::{NEXT_RELEASE, Operation, Workload, pick};
+use crate::plan::{NEXT_RELEASE, Operation, Origin, Workload, pick};
 use crate::requests::Request;
 use crate::testbed::{BULK_CUT, CLEAN_STOP_MAX, DiskChange, LOGS_CUT, Stop};
 use crate::transitions;
-use crate::workloads::{HOME_BUCKET, Workloads};
+use crate::workloads::{HOME_BUCKET, Kept, Workloads};
 
 /// No nodes are added to a cluster of this size.
 const NODES_MAX: usize = 8;
@@ -43,6 +48,9 @@ impl<'o> Operator<'o> {
 
     /// `pause` is the time between the steps of the operation.
     pub async fn perform(mut self, operation: Operation, pause: Duration) -> Result<()> {
+        if operation == Operation::RebuildDatacenter {
+            self.choose_site_to_wipe().await;
+        }
         let (cluster, node) = (self.cluster, Rc::clone(&self.node));
         let (name, datacenter) = (&node.machine.name, &node.datacenter);
         if !self.is_possible(operation) {
@@ -52,6 +60,10 @@ impl<'o> Operator<'o> {
         cluster.note(format!("{operation:?} at {name}"));
         match operation {
             Operation::AddNode => self.add(&format!("node add {}", self.new_node_name())).await,
+            Operation::Grow => Box::pin(self.grow(pause)).await,
+            Operation::ReplaceNode => Box::pin(self.replace_running_node()).await,
+            Operation::DestroyOne => Box::pin(self.destroy_one(pause)).await,
+            Operation::GiveUpIntact => Box::pin(self.give_up_intact()).await,
             Operation::RemoveNode => {
                 self.run(None, &format!("node remove {name}")).await?;
                 cluster.retire(&[node]).await
@@ -69,7 +81,9 @@ impl<'o> Operator<'o> {
                 self.replace_disk(DiskChange::Restore, pause).await
             }
             Operation::AddDatacenter => {
-                let (nodes, racks) = (cluster.settings.nodes, cluster.settings.racks());
+                let is_free = cluster.settings.origin == Origin::Server && self.random.chance(500);
+                let nodes = if is_free { self.random.between(1, 3) } else { cluster.settings.nodes };
+                let racks = cluster.settings.racks.min(nodes);
                 let name = format!("dc-n{}", cluster.new_number());
                 self.add(&format!("dc add {name} --nodes {nodes} --racks {racks}")).await?;
                 self.read_alone(&name).await
@@ -174,15 +188,30 @@ impl<'o> Operator<'o> {
         }
     }
 
+    /// Prefers the oldest datacenter, whose files know the least, and gives the status time to call it safe.
+    async fn choose_site_to_wipe(&mut self) {
+        if self.random.chance(400) {
+            self.node = self.cluster.nodes().remove(0);
+        }
+        let until = self.cluster.now() + DETECTION_TIME;
+        while self.node.datacenter.safe_until.get().is_zero() && self.cluster.now() < until {
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+
     fn is_possible(&self, operation: Operation) -> bool {
         let (cluster, has_others) = (self.cluster, !self.outside().is_empty());
         // What a datacenter has inherited from one that is gone may be on a single disk.
-        let survives_lost_disk = !cluster.has_shrunk.get() && cluster.settings.local_copies() > 1;
+        let survives_lost_disk = !cluster.has_shrunk.get() && cluster.local_copies(&self.node.datacenter) > 1;
         let has_disks = cluster.testbed.simulator().is_some();
         match operation {
             Operation::AddNode | Operation::AddDatacenter => cluster.nodes().len() < NODES_MAX,
             Operation::RemoveNode | Operation::DrainNode => self.inside().len() >= 3,
             Operation::ReplaceLostNode | Operation::RestoreOldDisk => self.inside().len() >= 3 && survives_lost_disk,
+            Operation::Grow => true,
+            Operation::ReplaceNode => cluster.settings.named_code().is_none() || self.inside().len() >= 3,
+            Operation::DestroyOne => !cluster.may_be_weakened(),
+            Operation::GiveUpIntact => has_disks || self.inside().len() >= 3,
             Operation::FlipBit => survives_lost_disk,
             Operation::FillDisks => has_disks,
             Operation::RecoverMajority => self.inside().len() == 3 && survives_lost_disk && has_others,
@@ -248,12 +277,6 @@ impl<'o> Operator<'o> {
         cluster.eventually("C17", "", attempt).await
     }
 
-    /// Runs a command that adds nodes, and starts them.
-    async fn add(&mut self, line: &str) -> Result<()> {
-        self.run(None, line).await?;
-        self.cluster.adopt_new_nodes()
-    }
-
     async fn move_home(&mut self, to: &Node) -> Result<()> {
         if self.workloads.has(Workload::HomeRegisters) {
             self.run(Some(to), &format!("bucket set {HOME_BUCKET} --home {}", to.datacenter.name)).await?;
@@ -317,28 +340,21 @@ impl<'o> Operator<'o> {
         sleep(pause).await;
         self.cluster.retire(&lost).await?;
         sleep(DETECTION_TIME).await;
-        self.add(&format!("node replace {} {}", lost[0].machine.name, self.new_node_name())).await
+        self.replace_lost(&lost[0]).await
     }
 
     /// If every datacenter is to keep a copy, a new one must have the older objects once the status is well (C25).
     async fn read_alone(&self, name: &str) -> Result<()> {
         let (cluster, mut new) = (self.cluster, self.cluster.nodes());
-        if cluster.settings.code[0] + 1 < cluster.settings.datacenters {
+        if cluster.settings.named_code().is_some_and(|code| code[0] + 1 < cluster.settings.datacenters) {
             return Ok(());
         }
         new.retain(|node| node.datacenter.name == name);
         let asked = cluster.now();
         cluster.settle().await?;
         let cut = cluster.cut_off(&new)?;
-        for (path, value) in self.workloads.archive.certain(cluster, asked) {
-            let read = async || {
-                let response = Request::s3("GET", &path).send(cluster, &new[0]).await;
-                let is_wanted = self.workloads.archive.certain(cluster, asked).contains(&(path.clone(), value));
-                let is_wanted = is_wanted && !cluster.has_partial_copies.get();
-                (response.body == value.bytes() || !is_wanted).then_some(()).ok_or_else(|| response.summary())
-            };
-            cluster.eventually("C25", &path, read).await?;
-        }
+        let is_wanted = |item: &Kept| item.acknowledged <= asked && !cluster.has_partial_copies();
+        self.workloads.archive.expect(cluster, &new[0], "C25", "the new datacenter is cut off", is_wanted).await?;
         cluster.heal_links(cut)
     }
 
@@ -403,7 +419,9 @@ impl<'o> Operator<'o> {
         let (cluster, node) = (self.cluster, Rc::clone(&self.node));
         let mut layouts =
             vec!["none", "auto", "2+1", "2+1,scope=each", "2+2,scope=each", "3+2", "2+1 --layout 2+2,after=1m"];
-        if cluster.settings.code[0] >= 2 {
+        if !cluster.may_be_weakened() {
+            layouts = vec!["none", "auto", "auto"];
+        } else if cluster.remote_copies() >= 2 {
             layouts.extend(["auto,scope=across", "2+1,scope=across", "3+3,scope=across"].repeat(3));
         }
         if is_tier {
@@ -518,7 +536,7 @@ impl<'o> Operator<'o> {
     async fn replicate_without_a_node(&mut self) -> Result<()> {
         let (cluster, alone, mut siblings) = (self.cluster, [Rc::clone(&self.node)], self.inside());
         siblings.retain(|node| !Rc::ptr_eq(node, &self.node));
-        if siblings.len() >= 2 && cluster.settings.local_copies() > 1 && cluster.settings.code[0] > 0 {
+        if siblings.len() >= 2 && cluster.local_copies(&self.node.datacenter) > 1 && cluster.remote_copies() > 0 {
             let cut = cluster.impair_links(&alone, &siblings, true, Link::CUT)?;
             let write = Request::put("/archive/minority", cluster.new_value(&mut self.random));
             write.header("x-meridian-ack", "remote").insist(cluster, &siblings[0]).await?;
@@ -544,7 +562,7 @@ impl<'o> Operator<'o> {
             (self.cluster, vec![Rc::clone(pick(&mut Random::new(self.random.next_u64()), &self.outside()))]);
         down.retain(|node| {
             cluster.nodes_of(&node.datacenter).len() >= 3
-                && cluster.settings.local_copies() > 1
+                && cluster.local_copies(&node.datacenter) > 1
                 && !cluster.has_shrunk.get()
         });
         cluster.hold(&down, Stop::PowerCut).await?;
@@ -554,14 +572,8 @@ impl<'o> Operator<'o> {
             cluster.hold(&self.inside(), Stop::PowerCut).await?;
             down.extend(self.inside());
             let reader = &cluster.nodes_except(&down)[0];
-            for (path, value) in self.workloads.archive.certain(cluster, asked) {
-                let read = async || {
-                    let response = Request::s3("GET", &path).send(cluster, reader).await;
-                    let is_wanted = self.workloads.archive.certain(cluster, asked).contains(&(path.clone(), value));
-                    (response.body == value.bytes() || !is_wanted).then_some(()).ok_or_else(|| response.summary())
-                };
-                cluster.eventually("C12", &path, read).await?;
-            }
+            let after = "a datacenter that was called safe is off";
+            self.workloads.archive.expect(cluster, reader, "C12", after, |item| item.acknowledged <= asked).await?;
         }
         cluster.release(&down);
         Ok(())

@@ -116,11 +116,32 @@ pub enum Operation {
     RecoverMajority,
     ActFromAfar,
     EnlargeSettings,
+    /// Gives a cluster that has begun as a server the shape of its settings.
+    Grow,
+    ReplaceNode,
+    DestroyOne,
+    GiveUpIntact,
 }
 
 impl Operation {
+    /// What happens to the hardware of a cluster. A loss often follows at once. Repetitions are weights.
+    const RESIZING: &[Self] = &[
+        Self::AddNode,
+        Self::ReplaceNode,
+        Self::ReplaceLostNode,
+        Self::ReplaceLostNode,
+        Self::RemoveNode,
+        Self::AddDatacenter,
+        Self::RemoveDatacenter,
+        Self::RebuildDatacenter,
+        Self::RebuildDatacenter,
+        Self::AddDisks,
+        Self::DestroyOne,
+    ];
     /// Operations that affect each other. A seed takes its operations from one group, or from all.
-    const GROUPS: [&[Self]; 6] = [
+    const GROUPS: [&[Self]; 8] = [
+        Self::RESIZING,
+        &[Self::GiveUpIntact, Self::ReplaceNode, Self::DestroyOne],
         &[
             Self::AddNode,
             Self::RemoveNode,
@@ -155,7 +176,20 @@ impl Operation {
     fn needs_calm(self) -> bool {
         matches!(
             self,
-            Self::ServeWhileCutOff | Self::TrustStatus | Self::FlipBit | Self::LoseTwoNodes | Self::RecoverMajority
+            Self::ServeWhileCutOff
+                | Self::TrustStatus
+                | Self::FlipBit
+                | Self::LoseTwoNodes
+                | Self::RecoverMajority
+                | Self::GiveUpIntact
+        )
+    }
+
+    /// Whether it runs beside other operations. The others wait for each other.
+    pub fn runs_beside(self) -> bool {
+        matches!(
+            self,
+            Self::Transition | Self::ChangeLayout | Self::ChangeTier | Self::ChangeBackups | Self::EnlargeSettings
         )
     }
 }
@@ -177,12 +211,33 @@ pub struct Step {
     pub seed: u64,
 }
 
+impl Step {
+    /// Whether it is an operation that begins only when no other one runs.
+    pub fn waits_its_turn(&self) -> bool {
+        matches!(self.action, Action::Operator(operation) if !operation.runs_beside())
+    }
+}
+
+/// How a cluster begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// `init --replication`, with the further copies in other datacenters, in other racks, and in the same rack.
+    Code([u64; 3]),
+    /// `init` without a replica code.
+    Init,
+    /// `meridian server`. The cluster has one node until it grows.
+    Server,
+}
+
 #[derive(Debug, Clone)]
 pub struct Settings {
+    pub origin: Origin,
     pub datacenters: u64,
+    /// The nodes and the racks of each datacenter.
     pub nodes: u64,
-    /// The further copies in other datacenters, in other racks, and in the same rack.
-    pub code: [u64; 3],
+    pub racks: u64,
+    /// Nothing is set but durations: no partitions, no cache, no class and no layout.
+    pub is_plain: bool,
     pub partitions: u64,
     /// The delay between datacenters, one way.
     pub distance_ms: u64,
@@ -208,7 +263,7 @@ impl Settings {
     }
 
     pub fn code(self, code: [u64; 3]) -> Self {
-        Self { code, ..self }
+        Self { origin: Origin::Code(code), racks: if code[1] > 0 { self.nodes } else { 1 }, ..self }
     }
 
     pub fn with(mut self, section: &'static str, key: &'static str, value: u64) -> Self {
@@ -218,8 +273,13 @@ impl Settings {
     }
 
     fn draw(random: &mut Random, shape: Option<(u64, u64)>) -> Self {
+        let is_server = random.chance(500);
+        let is_plain = random.chance(333);
         // Small clusters are more frequent, because they run many times faster.
         let drawn = match random.below(32) {
+            _ if (is_server || is_plain) && random.chance(400) => {
+                *pick(random, &[(1, 2), (1, 3), (1, 3), (1, 4), (2, 2)])
+            }
             0 => (1, 1),
             1..=4 => (1, 3),
             5 => (1, 5),
@@ -259,11 +319,33 @@ impl Settings {
         for (key, values) in [("split_rows", &[3, 10, 30, 100][..]), ("raft_log_entries", &[20, 200])] {
             options.extend(random.chance(600).then(|| ("metadata", key, *pick(random, values))));
         }
-        Self { datacenters, nodes, code: [remote, racks, same_rack], partitions, distance_ms, options }
+        options.retain(|option| !is_plain || option.1.contains("_ms") || option.1.ends_with("_seconds"));
+        let settings = Self {
+            origin: if is_server { Origin::Server } else { Origin::Init },
+            datacenters,
+            nodes,
+            racks: *pick(random, &[1, 1, nodes.min(2), nodes]),
+            is_plain,
+            partitions,
+            distance_ms,
+            options,
+        };
+        if is_server || is_plain { settings } else { settings.code([remote, racks, same_rack]) }
     }
 
-    pub fn local_copies(&self) -> u64 {
-        1 + self.code[1] + self.code[2]
+    /// The replica code, if the operator has named one.
+    pub fn named_code(&self) -> Option<[u64; 3]> {
+        if let Origin::Code(code) = self.origin { Some(code) } else { None }
+    }
+
+    /// The copies of a write in its own datacenter, if that has so many nodes.
+    pub fn local_copies(&self, nodes: u64) -> u64 {
+        self.named_code().map_or(nodes.min(2), |code| 1 + code[1] + code[2])
+    }
+
+    /// The copies of a write in other datacenters, if the cluster has so many.
+    pub fn remote_copies(&self, datacenters: u64) -> u64 {
+        self.named_code().map_or(datacenters - 1, |code| code[0])
     }
 
     /// `timing.repair_after_ms`, if it is short enough for a run.
@@ -271,22 +353,26 @@ impl Settings {
         self.options.iter().find(|option| option.1 == "repair_after_ms").map(|option| Duration::from_millis(option.2))
     }
 
-    pub fn code_text(&self) -> String {
-        self.code.map(|digit| digit.to_string()).concat()
-    }
-
-    /// The number of racks in each datacenter.
-    pub fn racks(&self) -> u64 {
-        if self.code[1] > 0 { self.nodes } else { 1 }
+    /// The options of `init` or `server` that say how data is kept, each after a space.
+    pub fn storage_options(&self) -> String {
+        let code = self.named_code().map(|[remote, racks, nodes]| format!(" --replication {remote}{racks}{nodes}"));
+        let partitions = (!self.is_plain).then(|| format!(" --partitions {}", self.partitions));
+        code.into_iter().chain(partitions).collect()
     }
 
     /// Whether a cluster with these settings can take the operation at all.
     fn allows(&self, operation: Operation) -> bool {
+        let local_copies = self.local_copies(self.nodes);
+        let remote_copies = self.remote_copies(self.datacenters);
         match operation {
+            Operation::UseClass | Operation::NameDatacenters if self.is_plain => false,
+            Operation::Grow => self.origin == Origin::Server,
+            Operation::DestroyOne => self.named_code().is_none(),
+            Operation::ReplaceNode => self.named_code().is_none() || self.nodes >= 3,
             Operation::AddNode | Operation::AddDatacenter => self.datacenters * self.nodes <= 6,
             Operation::RemoveNode | Operation::DrainNode => self.nodes >= 3,
-            Operation::ReplaceLostNode | Operation::RestoreOldDisk => self.nodes >= 3 && self.local_copies() > 1,
-            Operation::FlipBit | Operation::LoseDisk => self.local_copies() > 1,
+            Operation::ReplaceLostNode | Operation::RestoreOldDisk => self.nodes >= 3 && local_copies > 1,
+            Operation::FlipBit | Operation::LoseDisk => local_copies > 1,
             Operation::Upgrade | Operation::RotateSecret | Operation::ChangeRemote | Operation::ChangeBackups => true,
             Operation::AddDisks | Operation::ReplaceDisks | Operation::UnplugDisk | Operation::UseClass => true,
             Operation::ChangeLayout
@@ -294,14 +380,14 @@ impl Settings {
             | Operation::ChangeOwner
             | Operation::Transition
             | Operation::StopAnAttacker => true,
-            Operation::FillDisks | Operation::EnlargeSettings => true,
-            Operation::RecoverMajority => self.nodes == 3 && self.local_copies() == 2 && self.code[0] > 0,
-            Operation::LoseTwoNodes => self.nodes >= 5 && self.local_copies() > 1 && self.repair_after().is_some(),
+            Operation::FillDisks | Operation::EnlargeSettings | Operation::GiveUpIntact => true,
+            Operation::RecoverMajority => self.nodes == 3 && local_copies == 2 && remote_copies > 0,
+            Operation::LoseTwoNodes => self.nodes >= 5 && local_copies > 1 && self.repair_after().is_some(),
             Operation::NameDatacenters | Operation::TakeOverHome | Operation::ActFromAfar => self.datacenters > 1,
             Operation::Drill | Operation::RemoveDatacenter | Operation::MoveHome | Operation::ServeWhileCutOff => {
                 self.datacenters > 1
             }
-            Operation::ForgetDatacenter | Operation::RebuildDatacenter | Operation::TrustStatus => self.code[0] > 0,
+            Operation::ForgetDatacenter | Operation::RebuildDatacenter | Operation::TrustStatus => remote_copies > 0,
         }
     }
 }
@@ -321,18 +407,20 @@ impl Plan {
         groups.iter_mut().for_each(|group| group.retain(|operation| plan.settings.allows(*operation)));
         groups.push(groups.concat());
         groups.retain(|group| !group.is_empty());
-        let group = pick(random, &groups);
+        let is_safe_by_default = plan.settings.named_code().is_none();
+        let group = if is_safe_by_default && random.chance(500) { &groups[0] } else { pick(random, &groups) };
+        let is_tuned = !plan.settings.is_plain;
         let operated_per_mille = *pick(random, &[400, 1000, 1000]);
-        let upgrade_round = random.chance(80).then(|| random.below(2));
+        let upgrade_round = (is_tuned && random.chance(80)).then(|| random.below(2));
         let (workloads, mut faults) = (some_of(random, Workload::value_variants(), 4), some_of(random, possible, 5));
         // Cuts make writes concurrent, which is what most rules are about.
         faults.extend(random.chance(500).then_some(Fault::CutOff));
-        let has_transitions = random.chance(350);
-        let has_backups = random.chance(300);
+        let has_transitions = is_tuned && random.chance(350);
+        let has_backups = is_tuned && random.chance(300);
         faults.extend(has_backups.then_some(Fault::Cloud));
-        let is_coded = random.chance(400);
+        let is_coded = is_tuned && random.chance(400);
         plan.settings.options.extend(is_coded.then_some(SMALL_CODED_VOLUMES));
-        let is_tiered = random.chance(350);
+        let is_tiered = is_tuned && random.chance(350);
         plan.settings.options.extend([EARLY_REMOTE_DELETES, EARLY_PROTECTED_MOVES].into_iter().filter(|_| is_tiered));
         faults.extend(is_tiered.then_some(Fault::Cloud));
         for round in 0..random.between(2, 4) {
@@ -340,6 +428,8 @@ impl Plan {
             let length_ms = random.between(10_000, 30_000);
             let operation = random.chance(operated_per_mille).then(|| *pick(random, group));
             let operation = if upgrade_round == Some(round) { Some(Operation::Upgrade) } else { operation };
+            let grows = round == 0 && plan.settings.allows(Operation::Grow);
+            let operation = if grows { Some(Operation::Grow) } else { operation };
             // A new datacenter would refuse the writes of a class that does not name it.
             let is_closed = plan.steps().any(|it| matches!(it.action, Action::Operator(Operation::NameDatacenters)));
             let operation = operation.filter(|operation| *operation != Operation::AddDatacenter || !is_closed);
@@ -360,6 +450,7 @@ impl Plan {
             if let Some(operation) = operation {
                 add(random, Action::Operator(operation), length_ms, (1000, 20_000));
             }
+            let is_resized = operation.is_some_and(|it| grows || Operation::RESIZING.contains(&it));
             // Two of them can give the sides of a cut different rules.
             for _ in 0..if has_transitions { random.between(1, 2) } else { 0 } {
                 add(
@@ -378,6 +469,12 @@ impl Plan {
             if is_tiered {
                 add(random, Action::Operator(Operation::ChangeTier), length_ms, (3000, 15_000));
             }
+            let change = plan.rounds[round as usize].iter().copied().find(Step::waits_its_turn);
+            if let Some(change) = change.filter(|_| is_resized && is_safe_by_default && random.chance(500)) {
+                // It waits for the change, and so it meets the first green status after it.
+                let begins = change.begins + Duration::from_millis(100);
+                plan.add(Action::Operator(Operation::DestroyOne), begins, change.lasts, random.next_u64());
+            }
             // Most bugs need requests just before a fault or an operation, and during it.
             for step in plan.rounds[round as usize].clone() {
                 if !matches!(step.action, Action::Client(_)) {
@@ -386,7 +483,7 @@ impl Plan {
                 }
             }
         }
-        plan.settings.options.extend(random.chance(250).then_some(SMALL_CACHE));
+        plan.settings.options.extend((is_tuned && random.chance(250)).then_some(SMALL_CACHE));
         if random.chance(400) {
             let workload = if random.chance(250) { Workload::VersionedMoments } else { Workload::Moments };
             plan.add_clients(workload, random);
@@ -436,10 +533,14 @@ impl Plan {
 
 impl fmt::Display for Plan {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Settings { datacenters, nodes, partitions, distance_ms, options, .. } = &self.settings;
-        let code = self.settings.code_text();
-        writeln!(out, "{datacenters} datacenters of {nodes} nodes, {distance_ms} ms apart")?;
-        write!(out, "code {code}, {partitions} partitions")?;
+        let Settings { origin, datacenters, nodes, racks, distance_ms, options, .. } = &self.settings;
+        writeln!(out, "{datacenters} datacenters of {nodes} nodes in {racks} racks, {distance_ms} ms apart")?;
+        write!(
+            out,
+            "{}{}",
+            if *origin == Origin::Server { "server" } else { "init" },
+            self.settings.storage_options()
+        )?;
         options.iter().try_for_each(|(section, key, value)| write!(out, ", {section}.{key} = {value}"))?;
         for (round, steps) in self.rounds.iter().enumerate() {
             write!(out, "\nround {}:", round + 1)?;

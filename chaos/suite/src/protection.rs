@@ -34,7 +34,7 @@ pub async fn checks_at(cluster: &Cluster, node: &Node) -> Vec<(String, String)> 
 }
 
 /// The names of the files on each disk of a node that end with `ending`.
-fn files_by_disk(cluster: &Cluster, node: &Node, ending: &str) -> BTreeMap<PathBuf, Vec<String>> {
+pub fn files_by_disk(cluster: &Cluster, node: &Node, ending: &str) -> BTreeMap<PathBuf, Vec<String>> {
     let Some(simulator) = cluster.testbed.simulator() else { return BTreeMap::new() };
     let (device, numbers) = (simulator.disk(node.machine.number), 0..=cluster.last_number().max(4));
     let added = numbers.flat_map(|number| ["disks", "coded"].map(|top| PathBuf::from(format!("/{top}/{number}"))));
@@ -89,7 +89,7 @@ pub async fn lose_two_nodes(
     lost: &[Rc<Node>],
     objects: impl Fn() -> Vec<(String, Value)>,
 ) -> Result<()> {
-    let (is_at_once, others) = (cluster.settings.local_copies() > 2, cluster.nodes_except(lost));
+    let (is_at_once, others) = (cluster.local_copies(&lost[0].datacenter) > 2, cluster.nodes_except(lost));
     cluster.hold(&lost[..1], Stop::PowerCut).await?;
     if !is_at_once {
         sleep(cluster.settings.repair_after().context("repair comes too late")? + REPAIR_TIME).await;

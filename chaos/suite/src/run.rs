@@ -16,6 +16,7 @@ use crate::requests::Request;
 use crate::scenarios::{self, Script};
 use crate::testbed::{Stop, Testbed};
 use crate::workloads::Workloads;
+use crate::{copies, served};
 
 /// How often the replication status is read.
 const STATUS_INTERVAL: Duration = Duration::from_secs(2);
@@ -69,24 +70,10 @@ async fn exercise(cluster: &Cluster, plan: &Plan, script: Option<Script>) -> Res
     let workloads = Workloads::create(cluster, kinds).await?;
     cluster.settle().await?;
     for round in &plan.rounds {
-        if round.iter().any(|step| matches!(step.action, Action::Operator(Operation::ChangeBackups))) {
-            cluster.add_remote().await?;
-        }
-        let steps = try_join_all(round.iter().map(|step| Box::pin(perform(cluster, &workloads, *step))));
         tokio::select! {
-            outcome = steps => drop(outcome?),
-            () = watch_status(cluster, Random::new(round[0].seed)) => {}
-        }
-        if round.iter().any(|step| matches!(step.action, Action::Operator(crate::plan::Operation::Transition))) {
-            crate::transitions::end_round(cluster).await?;
-        }
-        cluster.settle().await?;
-        crate::protection::segments_are_apart(cluster).await?;
-        for datacenter in cluster.datacenters() {
-            datacenter.site.update(|site| site.or_else(|| Some(cluster.new_number())));
-            // An operation may have removed copies, so what the status showed before it no longer counts.
-            datacenter.safe_until.take();
-            datacenter.deletes_safe_until.take();
+            biased;
+            outcome = Box::pin(run_round(cluster, &workloads, round)) => outcome?,
+            failed = Box::pin(served::watch(cluster, &workloads.archive, Random::new(!round[0].seed))) => failed?,
         }
     }
     if let Some(moments) = &workloads.moments {
@@ -101,7 +88,7 @@ async fn exercise(cluster: &Cluster, plan: &Plan, script: Option<Script>) -> Res
     }
     cluster.eventually("C13", "", async || is_reclaimed(cluster).await).await?;
     cluster.settle().await?;
-    if plan.settings.options.contains(&SMALL_CACHE) {
+    if plan.settings.is_plain || plan.settings.options.contains(&SMALL_CACHE) {
         cluster.nodes().iter().try_for_each(|node| node.machine.set(NO_CACHE))?;
         stop_for(cluster, &cluster.nodes(), Stop::Clean, Duration::ZERO).await?;
         cluster.settle().await?;
@@ -121,12 +108,39 @@ async fn exercise(cluster: &Cluster, plan: &Plan, script: Option<Script>) -> Res
     for node in cluster.entrances() {
         cluster.eventually("C13", "", async || cluster.command(Some(&node), "replication verify --now").await).await?;
         // Without one of its datacenters, a cluster may be too small for its replica code.
-        let is_too_small = cluster.datacenters().len() as u64 <= cluster.settings.code[0];
+        let is_too_small = cluster.datacenters().len() as u64 <= cluster.remote_copies();
         if !(cluster.is_short_of_datacenters() || (cluster.has_shrunk.get() && is_too_small)) {
             cluster.eventually("C17", "", async || cluster.command(Some(&node), "replication status").await).await?;
         }
     }
     if has_losses { Ok(()) } else { release_history(cluster, &workloads).await }
+}
+
+async fn run_round(cluster: &Cluster, workloads: &Workloads, round: &[Step]) -> Result<()> {
+    if round.iter().any(|step| matches!(step.action, Action::Operator(Operation::ChangeBackups))) {
+        cluster.add_remote().await?;
+    }
+    workloads.archive.add_witnesses(cluster, &cluster.entrances()).await;
+    let steps = try_join_all(round.iter().map(|step| Box::pin(perform(cluster, workloads, *step))));
+    tokio::select! {
+        outcome = steps => drop(outcome?),
+        () = watch_status(cluster, Random::new(round[0].seed)) => {}
+    }
+    if round.iter().any(|step| matches!(step.action, Action::Operator(Operation::Transition))) {
+        crate::transitions::end_round(cluster).await?;
+    }
+    cluster.settle().await?;
+    crate::protection::segments_are_apart(cluster).await?;
+    for datacenter in cluster.datacenters() {
+        datacenter.site.update(|site| site.or_else(|| Some(cluster.new_number())));
+    }
+    copies::equal_those_of_init(cluster, &workloads.archive).await?;
+    for datacenter in cluster.datacenters() {
+        // An operation may have removed copies, so what the status showed before it no longer counts.
+        datacenter.safe_until.take();
+        datacenter.deletes_safe_until.take();
+    }
+    Ok(())
 }
 
 async fn release_history(cluster: &Cluster, workloads: &Workloads) -> Result<()> {
@@ -144,6 +158,7 @@ async fn release_history(cluster: &Cluster, workloads: &Workloads) -> Result<()>
 
 async fn perform(cluster: &Cluster, workloads: &Workloads, step: Step) -> Result<()> {
     sleep(step.begins).await;
+    let _turn = if step.waits_its_turn() { Some(cluster.operator.lock().await) } else { None };
     let mut random = Random::new(step.seed);
     match step.action {
         Action::Client(kind) => workloads.run(cluster, kind, step.lasts, random).await,

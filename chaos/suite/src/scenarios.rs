@@ -35,7 +35,7 @@ use futures::future::LocalBoxFuture;
 use meridian_types::Planted;
 
 use crate::cluster::Cluster;
-use crate::plan::Settings;
+use crate::plan::{Origin, Settings};
 
 pub type Script = for<'c> fn(&'c Cluster) -> LocalBoxFuture<'c, Result<()>>;
 
@@ -94,10 +94,11 @@ pub fn all() -> Vec<Scenario> {
     of_clusters.into_iter().chain(of_data).flat_map(|all| all()).collect()
 }
 
-/// A cluster with one partition and the default replica code.
+/// A cluster with one partition and a named code: a copy in every datacenter, and a second local one.
 fn shape(datacenters: u64, nodes: u64) -> Settings {
-    let code = [datacenters - 1, 0, u64::from(nodes > 1)];
-    Settings { datacenters, nodes, code, partitions: 1, distance_ms: 5, options: Settings::SHORT_WAITS.into() }
+    let origin = Origin::Code([datacenters - 1, 0, u64::from(nodes > 1)]);
+    let options = Settings::SHORT_WAITS.into();
+    Settings { origin, datacenters, nodes, racks: 1, is_plain: false, partitions: 1, distance_ms: 5, options }
 }
 
 #[cfg(test)]

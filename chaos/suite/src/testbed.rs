@@ -26,6 +26,8 @@ pub struct Machine {
     pub home: PathBuf,
     /// The first of the node's five ports: S3, REST, gRPC, bulk and gossip.
     pub port: u16,
+    /// The directory of `meridian server`, if the node is started with that command.
+    pub server: Option<PathBuf>,
 }
 
 impl Machine {
@@ -57,6 +59,8 @@ pub enum Stop {
 #[derive(Debug, Clone, Copy)]
 pub enum DiskChange {
     Wipe,
+    /// Empties the data directory, and leaves the added disks.
+    WipeDataDirectory,
     Backup,
     /// Returns to the last backup.
     Restore,
@@ -99,7 +103,7 @@ pub trait Testbed {
 fn change_files(home: &Path, change: DiskChange) -> Result<()> {
     let (data, backup) = (home.join("data"), home.join("backup"));
     match change {
-        DiskChange::Wipe => make_empty(&data),
+        DiskChange::Wipe | DiskChange::WipeDataDirectory => make_empty(&data),
         DiskChange::Backup => copy_tree(&data, &backup),
         DiskChange::Restore => copy_tree(&backup, &data),
     }

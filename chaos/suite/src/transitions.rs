@@ -48,10 +48,10 @@ pub async fn run(cluster: &Cluster, node: &Node, lasts: Duration, random: &mut R
     for class in &classes {
         // A class keeps a second datacenter if the checkers expect one.
         let mut names = datacenter_names(cluster);
-        while names.len() > 1 + usize::from(cluster.settings.code[0] > 0) {
+        while names.len() > 1 + usize::from(cluster.remote_copies() > 0) {
             names.swap_remove(random.index(names.len()));
         }
-        let is_named = cluster.settings.datacenters > 1 && random.chance(600);
+        let is_named = cluster.may_be_weakened() && cluster.settings.datacenters > 1 && random.chance(600);
         let options = if is_named { format!(" --datacenters {}", names.join(",")) } else { String::new() };
         let line = format!("class create {class}{options}");
         cluster.note(format!("`{line}`: {:?}", timeout(COMMAND_TIME_MAX, cluster.command(Some(node), &line)).await));

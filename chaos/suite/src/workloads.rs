@@ -23,7 +23,7 @@ use crate::journal::check;
 use crate::plan::{Workload, pick};
 use crate::requests::Request;
 
-pub use inventory::Inventory;
+pub use inventory::{Inventory, Kept, WITNESS_BYTES_MIN};
 pub use moments::Moments;
 pub use registers::EXPIRY_RULE;
 pub use vdisks::Vdisks;

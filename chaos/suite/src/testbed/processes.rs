@@ -79,7 +79,11 @@ impl Testbed for Processes {
         Box::pin(async move {
             let log = File::options().create(true).append(true).open(format!("{}.log", machine.name))?;
             let mut command = Command::new(&self.program);
-            command.args(["node", "--config"]).arg(machine.home.join("node.toml")).gid(group(machine));
+            match &machine.server {
+                Some(directory) => command.arg("server").arg(directory),
+                None => command.args(["node", "--config"]).arg(machine.home.join("node.toml")),
+            };
+            command.gid(group(machine));
             let child = command.stdout(log.try_clone()?).stderr(log).spawn().context("start a node")?;
             self.running.borrow_mut().insert(machine.number, child);
             Ok(())

@@ -4,6 +4,7 @@
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write};
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use meridian_env::disk::SimulatedFileSystem;
 use meridian_env::{FileSystem, Random};
 use meridian_server::config::NodeConfig;
 use meridian_server::node::{ProcessMemory, RunningNode};
+use meridian_server::setup::single_node::{ServerDirectory, ServerOptions};
 use meridian_simulator::{Ending, Link, Simulator};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -58,7 +60,10 @@ impl Testbed for Simulated {
 
     fn start<'t>(&'t self, machine: &'t Machine) -> LocalBoxFuture<'t, Result<()>> {
         Box::pin(async move {
-            let config = NodeConfig::load(&machine.home.join("node.toml"))?;
+            let config = match &machine.server {
+                Some(directory) => ServerDirectory::open(directory, &ServerOptions::default())?.config,
+                None => NodeConfig::load(&machine.home.join("node.toml"))?,
+            };
             // A crashed node may have leaked the file, and with it the lock.
             let _ = std::fs::remove_file(config.data.join("lock"));
             let (stop, journal, simulator) = (Rc::new(Notify::new()), self.journal.clone(), Rc::clone(&self.simulator));
@@ -130,6 +135,9 @@ impl Testbed for Simulated {
         let (host, mut backups) = (machine.number, self.backups.borrow_mut());
         match change {
             DiskChange::Wipe => self.simulator.replace_disk(host, SimulatedFileSystem::new()),
+            DiskChange::WipeDataDirectory => {
+                self.simulator.disk(host).remount(&machine.home.join("data"), Path::new("/destroyed"));
+            }
             DiskChange::Backup => drop(backups.insert(host, self.simulator.disk(host).duplicate())),
             DiskChange::Restore => self.simulator.replace_disk(host, backups[&host].duplicate()),
         }

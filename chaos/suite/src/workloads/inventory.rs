@@ -4,22 +4,38 @@
 //! deletion of a bucket must fail if any datacenter has accepted an object for it.
 
 use std::cell::RefCell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Result;
-use futures::future::LocalBoxFuture;
+use futures::future::{LocalBoxFuture, join_all};
 
 use super::{Client, Contents, Model, recent};
 use crate::cluster::{Cluster, Node};
 use crate::history::{Call, Value};
 use crate::journal::check;
 use crate::plan::Workload;
-use crate::requests::Request;
+use crate::requests::{Request, Response};
+
+/// An object of this size is too large to be stored in its row.
+pub const WITNESS_BYTES_MIN: usize = 20_000;
+
+/// An item that was acknowledged, and that must exist.
+#[derive(Clone)]
+pub struct Kept {
+    pub path: String,
+    pub value: Value,
+    pub acknowledged: Duration,
+    /// The datacenter that has taken the write. `None` if it may have been forwarded.
+    pub datacenter: Option<String>,
+}
 
 #[derive(Clone)]
 struct Item {
     path: String,
     value: Value,
+    /// Where the write was sent.
+    datacenter: String,
     put: Call,
     /// An item is deleted only through a node that has just shown it, so the delete is the later write.
     deletes: Vec<Call>,
@@ -39,8 +55,61 @@ impl Inventory {
 
     /// The paths and values of the items that were acknowledged until `time`, and that must exist.
     pub fn certain(&self, cluster: &Cluster, time: Duration) -> Vec<(String, Value)> {
-        let is_certain = |item: &&Item| cluster.is_certain(&item.put) && item.put.ended <= time && !item.is_doomed;
-        self.items.borrow().iter().filter(is_certain).map(|item| (item.path.clone(), item.value)).collect()
+        self.kept(cluster).into_iter().filter(|it| it.acknowledged <= time).map(|it| (it.path, it.value)).collect()
+    }
+
+    pub fn kept(&self, cluster: &Cluster) -> Vec<Kept> {
+        let kept = |item: &Item| Kept {
+            path: item.path.clone(),
+            value: item.value,
+            acknowledged: item.put.ended,
+            datacenter: item.put.site.map(|_| item.datacenter.clone()),
+        };
+        self.items.borrow().iter().filter(|it| cluster.is_certain(&it.put) && !it.is_doomed).map(kept).collect()
+    }
+
+    /// Whether `item` must still exist.
+    pub fn keeps(&self, cluster: &Cluster, item: &Kept) -> bool {
+        self.items.borrow().iter().any(|it| it.path == item.path && cluster.is_certain(&it.put) && !it.is_doomed)
+    }
+
+    /// Reads the wanted items at `node`. One that stays unreadable violates `check`. `after` says what has happened.
+    pub async fn expect(
+        &self,
+        cluster: &Cluster,
+        node: &Node,
+        check: &str,
+        after: &str,
+        is_wanted: impl Fn(&Kept) -> bool,
+    ) -> Result<()> {
+        for item in self.kept(cluster).into_iter().filter(&is_wanted) {
+            let read = async || {
+                let response = self.request("GET", &item.path).send(cluster, node).await;
+                let is_well = response.body == item.value.bytes() || !self.keeps(cluster, &item) || !is_wanted(&item);
+                is_well.then_some(()).ok_or_else(|| format!("{after}, and a read gets {}", response.summary()))
+            };
+            cluster.eventually(check, &item.path, read).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes an object whose bytes can be found on the disks, because they are in a volume and can't be compressed.
+    pub async fn add_witness(&self, cluster: &Cluster, node: &Node) -> Response {
+        let value = cluster.unused_value((WITNESS_BYTES_MIN..).step_by(2));
+        self.put(cluster, node, format!("/archive/{:07}", value.0), value).await
+    }
+
+    /// Sends a witness to each of `nodes`. Any of these writes may fail.
+    pub async fn add_witnesses(&self, cluster: &Cluster, nodes: &[Rc<Node>]) {
+        join_all(nodes.iter().map(|node| self.add_witness(cluster, node))).await;
+    }
+
+    async fn put(&self, cluster: &Cluster, node: &Node, path: String, value: Value) -> Response {
+        let response = self.request("PUT", &path).body(value.bytes()).send(cluster, node).await;
+        let datacenter = node.datacenter.name.clone();
+        let item = Item { path, value, datacenter, put: response.call, deletes: Vec::new(), is_doomed: false };
+        self.items.borrow_mut().push(item);
+        response
     }
 
     fn request(&self, method: &'static str, path: &str) -> Request {
@@ -64,8 +133,7 @@ impl Inventory {
                 path
             }
         };
-        let put = self.request("PUT", &path).body(value.bytes()).send(cluster, &client.node).await.call;
-        self.items.borrow_mut().push(Item { path, value, put, deletes: Vec::new(), is_doomed: false });
+        self.put(cluster, &client.node, path, value).await;
     }
 
     /// Clients move on to a new name after a few objects, because only an empty bucket can be deleted.

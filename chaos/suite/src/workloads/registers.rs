@@ -43,7 +43,7 @@ impl Registers {
     pub async fn create(cluster: &Cluster, kind: Workload) -> Result<Self> {
         let (bucket, settings) = match kind {
             Workload::HomeRegisters => (HOME_BUCKET, Some("--home dc-a")),
-            Workload::LimitedRegisters if cluster.settings.code[0] > 0 => {
+            Workload::LimitedRegisters if cluster.remote_copies() > 0 => {
                 ("limited", Some("--quota 1MiB --max-loss 5s"))
             }
             Workload::LimitedRegisters => ("limited", Some("--quota 1MiB")),
@@ -118,7 +118,7 @@ impl Registers {
     }
 
     async fn put(&self, cluster: &Cluster, client: &mut Client, key: usize, value: Value, request: Request) -> Call {
-        let is_remote = cluster.settings.code[0] > 0 && client.random.chance(100);
+        let is_remote = cluster.remote_copies() > 0 && client.random.chance(100);
         let call = self.send(cluster, client, request.header_if(is_remote, "x-meridian-ack", "remote")).await.call;
         let expires = self.expires(value).then(|| call.began + DAY - CLOCK_ERROR_MAX);
         self.record(client, key, call, Access::Put { value, expires });

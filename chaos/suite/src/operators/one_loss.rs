@@ -1,0 +1,144 @@
+//! The checker of `green-survives-one-loss`. It waits until `status` exits with 0, destroys one disk or node at once,
+//! reads and writes, and only then repairs the hardware as docs/troubleshooting.md says.
+//!
+//! Invariant: what it expects follows from the number of nodes and disks alone, never from a setting.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::Result;
+use tokio::time::sleep;
+
+use super::{DETECTION_TIME, Operator};
+use crate::cluster::{EVENTUALLY, Node};
+use crate::data_disks::DataDisks;
+use crate::plan::pick;
+use crate::protection::recovery_command;
+use crate::testbed::DiskChange;
+use crate::workloads::Kept;
+
+const RULE: &str = "green-survives-one-loss";
+/// The first pause between two runs of `status`.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// What is destroyed of a machine.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Part {
+    Everything,
+    /// The disk of the data directory.
+    MetadataDisk,
+    DataDisk(String),
+}
+
+impl Operator<'_> {
+    pub(super) async fn destroy_one(&mut self, pause: Duration) -> Result<()> {
+        let cluster = self.cluster;
+        let archive = &self.workloads.archive;
+        // A status is most likely to be green too early while the newest node can't stand in for a sibling yet.
+        if let Some(newest) = cluster.nodes().pop().filter(|_| self.random.chance(700)) {
+            let site = cluster.nodes_of(&newest.datacenter);
+            self.node = Rc::clone(pick(&mut self.random, &site[..(site.len() - 1).max(1)]));
+        }
+        let victim = Rc::clone(&self.node);
+        let site = self.inside();
+        let Some(part) = self.choose_part().await? else { return Ok(()) };
+        let asked = Rc::clone(pick(&mut self.random, &site));
+        // If it never is, the end of the round finds that.
+        if !self.becomes_green(&asked).await {
+            return Ok(());
+        }
+        cluster.note(format!("the status of {} is green", asked.machine.name));
+        let mut cut = None;
+        if !self.outside().is_empty() && self.random.chance(400) {
+            cluster.note(format!("{} is cut off", victim.datacenter.name));
+            cut = Some(cluster.cut_off(&site)?);
+            sleep(pause / 2).await;
+            archive.add_witnesses(cluster, &site).await;
+        }
+        let loss = format!("the status was green, {part:?} of {} is destroyed", victim.machine.name);
+        cluster.note(&loss);
+        let is_node_lost = self.destroy_part(&part).await?;
+        let destroyed = cluster.now();
+        let survivors = self.inside();
+        let reader = Rc::clone(pick(&mut self.random, &survivors));
+        if site.len() == 2 && is_node_lost {
+            // A recovery asks the other datacenters. They have got nothing of what was written during the cut.
+            cut.take().into_iter().try_for_each(|cut| cluster.heal_links(cut))?;
+            sleep(pause).await;
+            self.run(None, &recovery_command(&reader, std::slice::from_ref(&victim))).await?;
+        } else if site.len() >= 3 {
+            let write = async || {
+                let response = archive.add_witness(cluster, &reader).await;
+                response
+                    .call
+                    .is_done()
+                    .then_some(())
+                    .ok_or_else(|| format!("{loss}, and a write gets {}", response.summary()))
+            };
+            cluster.eventually(RULE, "", write).await?;
+        }
+        if let Some(cut) = cut {
+            let is_own = |item: &Kept| item.datacenter.as_ref() == Some(&victim.datacenter.name);
+            archive.expect(cluster, &reader, RULE, &format!("{loss} during a cut"), is_own).await?;
+            cluster.heal_links(cut)?;
+        }
+        archive.expect(cluster, &reader, RULE, &loss, |_| true).await?;
+        if let Part::DataDisk(path) = &part {
+            DataDisks(cluster, &victim).add().await?;
+            DataDisks(cluster, &victim).give_up(path).await?;
+        } else if is_node_lost {
+            sleep((destroyed + DETECTION_TIME).saturating_sub(cluster.now())).await;
+            self.replace_lost(&victim).await?;
+        }
+        Ok(())
+    }
+
+    /// The only node of a datacenter first gets a second disk, unless it has one. `None` if the testbed has no disks.
+    async fn choose_part(&mut self) -> Result<Option<Part>> {
+        let cluster = self.cluster;
+        let is_alone = self.inside().len() == 1;
+        if cluster.testbed.simulator().is_none() || (!is_alone && self.random.chance(600)) {
+            return Ok((!is_alone).then_some(Part::Everything));
+        }
+        let disks = DataDisks(cluster, &self.node);
+        let mut paths = disks.active().await?;
+        if is_alone && paths.len() < 2 {
+            paths.push(disks.add().await?);
+        }
+        paths.retain(|path| !path.ends_with("/data"));
+        let parts: Vec<Part> = paths.into_iter().map(Part::DataDisk).chain([Part::MetadataDisk]).collect();
+        Ok(Some(pick(&mut self.random, &parts).clone()))
+    }
+
+    async fn becomes_green(&self, node: &Node) -> bool {
+        let began = self.cluster.now();
+        while !self.cluster.is_green(node).await {
+            let waited = self.cluster.now() - began;
+            if waited >= EVENTUALLY / 2 {
+                self.cluster.journal.count("destroyed nothing");
+                return false;
+            }
+            sleep(POLL_INTERVAL + waited / 30).await;
+        }
+        true
+    }
+
+    /// Returns whether the node is gone for good.
+    async fn destroy_part(&self, part: &Part) -> Result<bool> {
+        let cluster = self.cluster;
+        let victim = std::slice::from_ref(&self.node);
+        let is_alone = self.inside().len() == 1;
+        cluster.journal.count(match part {
+            Part::Everything => "destroyed node",
+            Part::MetadataDisk => "destroyed metadata disk",
+            Part::DataDisk(_) => "destroyed data disk",
+        });
+        match part {
+            Part::DataDisk(path) => DataDisks(cluster, &self.node).unplug(path).await.map(|()| false),
+            Part::MetadataDisk if is_alone => {
+                self.change_disks(victim, DiskChange::WipeDataDirectory).await.map(|()| false)
+            }
+            Part::MetadataDisk | Part::Everything => cluster.retire(victim).await.map(|()| true),
+        }
+    }
+}
