@@ -1,10 +1,13 @@
 //! Chooses among the disks of one node: where a new file is created, and which file moves next. It does no I/O.
 //!
-//! Invariants: a file moves only to a disk that has room for it. Without new data, repeated planning terminates.
+//! Invariants: a file moves only to a disk that has room for it, and only a drain brings it closer to its twin. Without
+//! new data, repeated planning terminates.
 
 use std::cmp::Reverse;
 
 use meridian_types::{DiskId, VolumeId};
+
+use crate::disk_places::DiskPlaces;
 
 /// A file that still grows counts as this many bytes more, so that new files, and their writes, spread over the disks.
 const EXPECTED_GROWTH_BYTES: u64 = 1 << 30;
@@ -40,6 +43,49 @@ pub struct PlannedFile {
     pub may_move: bool,
     /// The type of disks that its storage class names.
     pub disk_type: Option<String>,
+    /// The disk with the other copy, if the volume has two.
+    pub twin: Option<DiskId>,
+}
+
+/// One change of the disks that hold a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DiskStep {
+    Move {
+        volume: VolumeId,
+        from: DiskId,
+        to: DiskId,
+    },
+    /// Gives it a twin.
+    Copy {
+        volume: VolumeId,
+        to: DiskId,
+    },
+    /// Removes one of its two copies.
+    Drop {
+        volume: VolumeId,
+        from: DiskId,
+    },
+}
+
+impl DiskStep {
+    pub fn volume(self) -> VolumeId {
+        let (Self::Move { volume, .. } | Self::Copy { volume, .. } | Self::Drop { volume, .. }) = self;
+        volume
+    }
+}
+
+impl PlannedFile {
+    /// Whether it may go to `to`, as far as its twin is concerned.
+    fn stays_apart(&self, places: &DiskPlaces, from: &PlannedDisk, to: &PlannedDisk) -> bool {
+        let Some(twin) = self.twin else { return true };
+        let is_no_closer =
+            |after: usize| from.is_draining || places.closeness(twin, from.id).is_none_or(|now| after <= now);
+        places.closeness(twin, to.id).is_some_and(is_no_closer)
+    }
+
+    fn moved(&self, from: &PlannedDisk, to: &PlannedDisk) -> DiskStep {
+        DiskStep::Move { volume: self.volume, from: from.id, to: to.id }
+    }
 }
 
 impl PlannedDisk {
@@ -53,7 +99,7 @@ impl PlannedDisk {
         self.free_bytes > file.occupied_bytes + 2 * APPEND_ROOM_BYTES
     }
 
-    fn capacity(&self) -> f64 {
+    pub(crate) fn capacity(&self) -> f64 {
         (self.occupied() + self.free_bytes as f64).max(1.0)
     }
 
@@ -61,7 +107,7 @@ impl PlannedDisk {
         self.occupied() / self.capacity()
     }
 
-    fn expected_fill(&self) -> f64 {
+    pub(crate) fn expected_fill(&self) -> f64 {
         let growing = self.files.iter().filter(|file| file.is_growing).count() as u64;
         (self.occupied() + ((growing + 1) * EXPECTED_GROWTH_BYTES) as f64) / self.capacity()
     }
@@ -92,16 +138,16 @@ pub fn append_disks(disks: &[PlannedDisk], disk_type: Option<&str>) -> Vec<DiskI
 /// The next file to move, and its new disk. Draining comes first, and prefers a disk of the same type. Next, mirrors
 /// leave a full disk, and files move to the type of their class. Then the disks of each type are balanced by occupied
 /// bytes, in proportion to their capacities.
-pub fn plan_disk_move(disks: &[PlannedDisk]) -> Option<(VolumeId, DiskId)> {
+pub fn plan_disk_move(disks: &[PlannedDisk], places: &DiskPlaces) -> Option<DiskStep> {
     let mut targets: Vec<&PlannedDisk> = disks.iter().filter(|disk| !disk.is_draining).collect();
     // The bits of non-negative numbers have the same order as the numbers.
     targets.sort_by_cached_key(|disk| disk.fill().to_bits());
-    let drained = disks.iter().filter(|disk| disk.is_draining).find_map(|from| draining_move(from, &targets));
-    let urgent = drained.or_else(|| targets.iter().find_map(|from| move_from_full(from, &targets)));
-    urgent.or_else(|| targets.iter().find_map(|from| class_move(from, &targets))).or_else(|| {
+    let drained = disks.iter().filter(|disk| disk.is_draining).find_map(|from| draining_move(from, &targets, places));
+    let urgent = drained.or_else(|| targets.iter().find_map(|from| move_from_full(from, &targets, places)));
+    urgent.or_else(|| targets.iter().find_map(|from| class_move(from, &targets, places))).or_else(|| {
         targets.iter().rev().find_map(|from| {
             let to = targets.iter().find(|to| to.disk_type == from.disk_type)?;
-            Some((balancing_move(from, to)?, to.id))
+            balancing_move(from, to, places)
         })
     })
 }
@@ -138,25 +184,32 @@ pub fn next_segment_disk(disks: &[PlannedDisk], segment: &PlannedSegment, from: 
     (better < present || (better == present && evens)).then_some(to.id)
 }
 
-fn draining_move(from: &PlannedDisk, emptiest_first: &[&PlannedDisk]) -> Option<(VolumeId, DiskId)> {
+fn draining_move(from: &PlannedDisk, emptiest_first: &[&PlannedDisk], places: &DiskPlaces) -> Option<DiskStep> {
     let moves = from.files.iter().filter(|file| file.may_move).filter_map(|file| {
         let roomy = emptiest_first.iter().filter(|to| to.free_bytes > file.occupied_bytes);
-        Some((file, roomy.min_by_key(|to| to.disk_type != *file.disk_type.as_ref().unwrap_or(&from.disk_type))?))
+        let rank = |to: &&&PlannedDisk| {
+            let closeness = file.twin.and_then(|twin| places.closeness(twin, to.id));
+            (closeness, to.disk_type != *file.disk_type.as_ref().unwrap_or(&from.disk_type))
+        };
+        Some((file, roomy.filter(|to| file.stays_apart(places, from, to)).min_by_key(rank)?))
     });
     // Growing files go first, so that the disk gets no more writes.
-    moves.min_by_key(|(file, _)| !file.is_growing).map(|(file, to)| (file.volume, to.id))
+    moves.min_by_key(|(file, _)| !file.is_growing).map(|(file, to)| file.moved(from, to))
 }
 
-fn move_from_full(from: &PlannedDisk, emptiest_first: &[&PlannedDisk]) -> Option<(VolumeId, DiskId)> {
+fn move_from_full(from: &PlannedDisk, emptiest_first: &[&PlannedDisk], places: &DiskPlaces) -> Option<DiskStep> {
     let mut mirrors = from.files.iter().filter(|it| it.may_move && it.is_mirror && from.free_bytes < APPEND_ROOM_BYTES);
-    mirrors.find_map(|file| Some((file.volume, emptiest_first.iter().find(|to| to.stays_roomy(file))?.id)))
+    mirrors.find_map(|file| {
+        let to = emptiest_first.iter().find(|to| to.stays_roomy(file) && file.stays_apart(places, from, to))?;
+        Some(file.moved(from, to))
+    })
 }
 
-fn class_move(from: &PlannedDisk, emptiest_first: &[&PlannedDisk]) -> Option<(VolumeId, DiskId)> {
+fn class_move(from: &PlannedDisk, emptiest_first: &[&PlannedDisk], places: &DiskPlaces) -> Option<DiskStep> {
     from.files.iter().filter(|file| file.may_move).find_map(|file| {
         let wanted = file.disk_type.as_ref().filter(|wanted| **wanted != from.disk_type)?;
-        let to = emptiest_first.iter().find(|to| to.disk_type == *wanted && to.stays_roomy(file))?;
-        Some((file.volume, to.id))
+        let mut suited = emptiest_first.iter().filter(|to| to.disk_type == *wanted && to.stays_roomy(file));
+        Some(file.moved(from, suited.find(|to| file.stays_apart(places, from, to))?))
     })
 }
 
@@ -171,11 +224,11 @@ fn balancing_sizes(from: &PlannedDisk, to: &PlannedDisk) -> (std::ops::Range<u64
     (BALANCED_BYTES_MIN..(even + even / 2).min(to.free_bytes), even)
 }
 
-fn balancing_move(from: &PlannedDisk, to: &PlannedDisk) -> Option<VolumeId> {
+fn balancing_move(from: &PlannedDisk, to: &PlannedDisk, places: &DiskPlaces) -> Option<DiskStep> {
     let (sizes, even) = balancing_sizes(from, to);
     let files = from.files.iter().filter(|file| file.may_move && sizes.contains(&file.occupied_bytes));
-    let files = files.filter(|file| !file.is_mirror || to.stays_roomy(file));
-    files.min_by_key(|file| (file.is_growing, file.occupied_bytes.abs_diff(even))).map(|file| file.volume)
+    let files = files.filter(|file| (!file.is_mirror || to.stays_roomy(file)) && file.stays_apart(places, from, to));
+    files.min_by_key(|file| (file.is_growing, file.occupied_bytes.abs_diff(even))).map(|file| file.moved(from, to))
 }
 
 #[cfg(test)]
@@ -184,6 +237,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::disk_places::DiskPlace;
 
     fn disk(id: u32, disk_type: &str, capacity_mib: u64, files_mib: &[u64]) -> PlannedDisk {
         let file = |(number, size): (u32, &u64)| PlannedFile {
@@ -193,6 +247,7 @@ mod tests {
             is_mirror: false,
             may_move: true,
             disk_type: None,
+            twin: None,
         };
         PlannedDisk {
             id: DiskId(id.into()),
@@ -206,7 +261,7 @@ mod tests {
     /// Carries out all moves, and returns the number of files on each disk.
     fn settled(mut disks: Vec<PlannedDisk>) -> Vec<usize> {
         for _ in 0..1000 {
-            let Some((volume, to)) = plan_disk_move(&disks) else {
+            let Some(DiskStep::Move { volume, to, .. }) = plan_disk_move(&disks, &DiskPlaces::default()) else {
                 return disks.iter().map(|disk| disk.files.len()).collect();
             };
             let from = disks.iter_mut().find(|disk| disk.files.iter().any(|file| file.volume == volume)).unwrap();
@@ -239,6 +294,21 @@ mod tests {
         assert_eq!(choose_disk(&disks, None), Some(DiskId(2)));
         disks[2].free_bytes = 0;
         assert_eq!(choose_disk(&disks, None), Some(DiskId(1)));
+    }
+
+    #[test]
+    fn a_file_never_moves_to_the_drive_of_its_twin() {
+        let place = |(id, domain): (u64, u64)| {
+            (DiskId(id), DiskPlace { domain: DiskId(domain), path: id.to_string().into(), is_for_objects: true })
+        };
+        let places = DiskPlaces { places: [(0, 0), (1, 1), (2, 1), (3, 3)].map(place).into(), may_share_drives: false };
+        let mut disks = vec![disk(0, "hdd", 1000, &[10, 10]), disk(1, "hdd", 1000, &[]), disk(2, "hdd", 1000, &[])];
+        disks[0].files.iter_mut().for_each(|file| file.twin = Some(DiskId(1)));
+        assert_eq!(plan_disk_move(&disks, &places), None);
+        disks[0].is_draining = true;
+        assert_eq!(plan_disk_move(&disks, &places), None);
+        disks.push(disk(3, "ssd", 1000, &[500]));
+        assert!(matches!(plan_disk_move(&disks, &places), Some(DiskStep::Move { to: DiskId(3), .. })));
     }
 
     proptest! {

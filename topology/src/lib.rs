@@ -13,6 +13,7 @@ mod census;
 mod coding;
 mod confirmation;
 mod conversion;
+mod disk_places;
 mod disks;
 mod error;
 mod group_plan;
@@ -26,6 +27,7 @@ mod shape;
 mod shortage;
 mod survival;
 mod tree;
+mod twins;
 mod verification;
 mod voters;
 
@@ -36,9 +38,10 @@ pub use coding::{
 };
 pub use confirmation::{Boot, DiskState, LostDisks, awaited_confirmations, judge_lost_disks};
 pub use conversion::{Conversion, ConvertedVolume, place_inside, plan_conversion, rule_at};
+pub use disk_places::{DiskPlace, DiskPlaces};
 pub use disks::{
-    APPEND_ROOM_BYTES, PlannedDisk, PlannedFile, PlannedSegment, append_disks, choose_disk, choose_segment_disk,
-    next_segment_disk, plan_disk_move,
+    APPEND_ROOM_BYTES, DiskStep, PlannedDisk, PlannedFile, PlannedSegment, append_disks, choose_disk,
+    choose_segment_disk, next_segment_disk, plan_disk_move,
 };
 pub use error::PlacementError;
 pub use group_plan::{GroupNode, GroupPlan, GroupStanding, PARTITIONS_CHANGED_MAX, plan_groups};
@@ -58,5 +61,6 @@ pub use shape::{auto_code, check_fit, writes_without_any_node};
 pub use shortage::{Missing, Shortage, WantedFiles};
 pub use survival::Survival;
 pub use tree::{Datacenter, Node, Rack, Tree};
+pub use twins::{PlannedCopies, TwinNeed, choose_twin_disk, count_on_one_drive, plan_twin_step};
 pub use verification::{FileToVerify, VerifyRound, VerifyStep};
 pub use voters::{GroupName, GroupReport, GroupVoters};

@@ -16,7 +16,7 @@ use futures::future::join_all;
 use meridian_admin_api::{DiskAction, DiskCondition, DiskInfo, DiskListing, DiskRequest, NodeDisks, SmartReport};
 use meridian_replication::{Local, Peers, Sibling, in_words, reason_of};
 use meridian_types::DiskId;
-use meridian_volume::{DiskStatus, SegmentName, VolumeSet};
+use meridian_volume::{DRAINED_BY_OPERATOR, DiskStatus, SegmentName, VolumeSet};
 use meridian_wire::call;
 use meridian_wire::replication::DisksRequest;
 use meridian_workers::Workers;
@@ -97,7 +97,15 @@ impl Disks {
         let (disks, problem) =
             (self.volumes.data_disks().disks().into_iter().map(info).collect(), self.problem.lock().clone());
         let missing_volumes = missing.unwrap_or(0) as u64;
-        NodeDisks { node: self.own_name(), disks, missing_volumes, problem, ..NodeDisks::default() }
+        let volumes_on_one_drive = self.volumes.twins().count_on_one_drive() as u64;
+        NodeDisks {
+            node: self.own_name(),
+            disks,
+            missing_volumes,
+            volumes_on_one_drive,
+            problem,
+            ..NodeDisks::default()
+        }
     }
 
     /// The volumes that a failed disk may still be needed for. A lost segment may be assigned to any node by now.
@@ -239,7 +247,7 @@ impl Disks {
         let volumes = Arc::clone(&self.volumes);
         let changed = meridian_env::spawn_blocking(move || match action {
             DiskAction::Add => volumes.data_disks().add_disk(&path, disk_type, device),
-            DiskAction::Drain => volumes.data_disks().drain_disk(id, Some("an operator has requested it".to_owned())),
+            DiskAction::Drain => volumes.data_disks().drain_disk(id, Some(DRAINED_BY_OPERATOR.to_owned())),
             DiskAction::Undrain => volumes.data_disks().drain_disk(id, None),
             DiskAction::Remove => volumes.data_disks().remove_disk(id, false),
             DiskAction::RemoveLost | DiskAction::ForceLost => volumes.data_disks().remove_disk(id, true),

@@ -229,7 +229,8 @@ impl Conversions {
         for file in self.volumes.states() {
             let sum = sums.entry(file.header.code.class()).or_default();
             sum.data_bytes += if is_primary(file.header.volume) { file.bytes } else { 0 };
-            sum.stored_bytes += file.space.occupied_bytes.saturating_sub(VOLUME_HEADER_SIZE);
+            sum.stored_bytes +=
+                file.space.stored_bytes().saturating_sub(VOLUME_HEADER_SIZE * (1 + u64::from(file.space.has_twin)));
         }
         for segment in self.volumes.segment_files().segments() {
             let record = control.layouts(segment.name.volume);

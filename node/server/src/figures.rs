@@ -176,7 +176,7 @@ pub fn show(
         gauge(
             "meridian_volume_occupied_bytes",
             labels(),
-            of_role().map(|it| it.space.occupied_bytes).sum::<u64>() as f64,
+            of_role().map(|it| it.space.stored_bytes()).sum::<u64>() as f64,
         );
         gauge("meridian_volumes", labels(), of_role().count() as f64);
     }

@@ -11,6 +11,9 @@ pub struct NodeDisks {
     pub disks: Vec<DiskInfo>,
     /// While a disk has failed: the volumes and mirrors that have no complete file on this node yet.
     pub missing_volumes: u64,
+    /// The volumes that the only node of a datacenter should keep on two of its drives, and has on one.
+    #[serde(default)]
+    pub volumes_on_one_drive: u64,
     /// Why volumes do not move between the disks as they should.
     pub problem: Option<String>,
     /// After a removal or its dry run: everything of which the disk may have the last copy, as text.

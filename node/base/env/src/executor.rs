@@ -41,6 +41,21 @@ pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     if has_threads && !simulation::is_simulated() { tokio::task::block_in_place(work) } else { work() }
 }
 
+/// Does blocking `work` for two parts at the same time, such as a sync on each of two devices.
+pub fn side_by_side<P: Sync, T: Send>([one, other]: [&P; 2], work: &(impl Fn(&P) -> T + Sync)) -> [T; 2] {
+    if simulation::is_simulated() {
+        return [work(one), work(other)];
+    }
+    thread::scope(|scope| {
+        let started = thread::Builder::new().spawn_scoped(scope, || work(other));
+        let first = work(one);
+        match started {
+            Ok(running) => [first, running.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))],
+            Err(_) => [first, work(other)],
+        }
+    })
+}
+
 /// A thread that runs one future. The future may block, and may await channels, but no timers or sockets.
 pub struct Thread(Running);
 

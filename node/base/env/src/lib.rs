@@ -31,7 +31,7 @@ pub use cache::Cache;
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use disk::{DiskError, DiskFile, Drives, FileSystem, OnDemandFileSystem, RealFileSystem};
 pub use disk_room::{BALLAST_BYTES, DiskRoom, Room};
-pub use executor::{Thread, block_in_place, spawn, spawn_blocking};
+pub use executor::{Thread, block_in_place, side_by_side, spawn, spawn_blocking};
 pub use follower::{Follower, Ticket};
 pub use free_space::{free_bytes, says_no_space, size_bytes};
 pub use hybrid::HybridClock;

@@ -12,6 +12,7 @@ pub(crate) mod membership;
 pub(crate) mod mirrors;
 pub(crate) mod recovery;
 mod removals;
+mod twins;
 pub(crate) mod volumes;
 
 use std::sync::Arc;
@@ -113,9 +114,11 @@ impl Control {
             workers,
         };
         replicas.attach(Arc::new(Directory { writable: Arc::downgrade(&inner.writable), datacenter: name }));
+        let inner = Arc::new(inner);
+        inner.decide_twins_of(replicas.volumes());
         inner.join().await?;
         inner.start_workers(replicas);
-        Ok(Control { inner: Arc::new(inner) })
+        Ok(Control { inner })
     }
 
     /// Call when a node appears in gossip or goes missing. Wakes the maintenance task at once.

@@ -137,6 +137,9 @@ impl Writable {
     /// Retires a volume, and has it replaced and sealed at once.
     pub(crate) fn report_failed(&self, volume: VolumeId) {
         self.retire(volume);
+        if self.files.state(volume).is_some_and(|file| file.failed.is_some()) {
+            self.retire_unusable(); // a disk fails with several volumes, and a writer has only a few attempts
+        }
         self.wake.notify_one();
     }
 
@@ -288,13 +291,15 @@ impl Writable {
     }
 
     /// Retires an open volume if its file on this node is missing or has failed, or if its disk is full or hangs while
-    /// another one works. Missing data is then copied from the other replicas (`repair::local`).
+    /// another one works. Missing data is then copied from the other replicas (`repair::local`). A volume without the
+    /// twin that it needs is retired too, so that new writes have two copies at once.
     pub(crate) fn retire_unusable(&self) {
         let registry = self.proposing.registry();
         let open = registry.volumes.iter().filter(|record| record.state == VolumeState::Open);
         for volume in open.filter(|record| record.is_on(self.proposing.node())).map(|record| record.id) {
-            let has_better_disk =
-                self.files.data_disks().is_cramped(volume) || self.files.data_disks().is_on_late_disk(volume);
+            let has_better_disk = self.files.data_disks().is_cramped(volume)
+                || self.files.data_disks().is_on_late_disk(volume)
+                || self.files.twins().would_pair_successor(volume);
             if has_better_disk || self.files.state(volume).is_none_or(|file| file.failed.is_some()) {
                 tracing::warn!(%volume, "the file of an open volume takes no appends here; sealing the volume");
                 self.retire_orphans(vec![volume]);

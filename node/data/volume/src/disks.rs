@@ -2,11 +2,12 @@
 //!
 //! Invariant: nothing is written through a `DataDisk` after it has failed. A disk that returns gets a new `DataDisk`.
 
+mod copies;
 pub(crate) mod list;
 pub(crate) mod volume_disk;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -143,6 +144,11 @@ impl DataDisk {
                 Err(self.check("read").expect_err("it has failed").into())
             }
         }
+    }
+
+    /// The file on this disk that has the name of `path`.
+    pub(crate) fn beside(&self, path: &Path) -> PathBuf {
+        self.directory.join(path.file_name().unwrap_or_default())
     }
 
     pub(crate) fn marker(&self, stem: &str) -> PathBuf {

@@ -46,6 +46,7 @@ pub use set::segments::SegmentFiles;
 pub use set::segments::SegmentStatus;
 pub use set::stubs::Stubs;
 pub use set::stubs::{NeedleList, Rehydration};
+pub use set::twins::{DRAINED_AS_UNDECLARED, DRAINED_BY_OPERATOR, Twins};
 pub use set::unknown_needles::{UnknownNeedle, UnknownNeedles};
 pub use status::{
     Appended, DamagedRange, FenceReport, ReplicaRole, SegmentName, VolumeHeader, VolumeOptions, VolumeSpace,

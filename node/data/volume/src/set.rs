@@ -21,6 +21,7 @@ pub(crate) mod missing_file;
 pub(crate) mod moving;
 pub(crate) mod segments;
 pub(crate) mod stubs;
+pub(crate) mod twins;
 pub(crate) mod unknown_needles;
 
 use std::collections::BTreeMap;
@@ -72,6 +73,7 @@ pub struct VolumeSet {
     /// A volume that is about to be created, and the disk that it is for.
     wanted_disk: Mutex<Option<(VolumeId, DiskId)>>,
     replacements: AtomicU64,
+    twins: twins::TwinSettings,
     /// The type of disks of each storage class that names one.
     disk_types: Mutex<BTreeMap<Option<ClassId>, String>>,
     clock: Arc<HybridClock>,
@@ -147,6 +149,7 @@ impl VolumeSet {
             wanted_disk: Mutex::default(),
             disk_types: Mutex::default(),
             replacements: AtomicU64::default(),
+            twins: twins::TwinSettings::default(),
             clock,
             size_max: options.size_max.min(VOLUME_SIZE_MAX),
             slots: RwLock::default(),
@@ -270,8 +273,12 @@ impl VolumeSet {
             let same = (volume.identity.generation, volume.code, volume.role) == (header.generation, header.code, role);
             return if same { Ok(()) } else { Err(VolumeError::Exists(header.volume)) };
         }
-        let disk =
-            VolumeDisk::new(&self.data_disks().disk_for(header)?, &format!("{}-{}", header.volume, header.generation));
+        let first = self.data_disks().disk_for(header)?;
+        // A copy from elsewhere gets its twin afterwards, when its size is known.
+        let disk = match role {
+            ReplicaRole::Sole => self.twins().new_files(&first, &header, 0),
+            _ => VolumeDisk::new(&first, &format!("{}-{}", header.volume, header.generation)),
+        };
         let volume = Arc::new(open::create(&disk, &header, role, phase, &self.changes)?);
         self.data_disks().note_written(std::slice::from_ref(&volume))?;
         self.add(volume)
@@ -610,7 +617,7 @@ impl VolumeSet {
                 }
                 slot.volume.disk.set_closed(true);
                 // A disk that is returning is not in the table yet.
-                disks.extend(Some(slot.volume.disk.current()).filter(|it| it.works()).map(|it| (it.id, it)));
+                disks.extend(slot.volume.disk.disks().into_iter().filter(|it| it.works()).map(|it| (it.id, it)));
             }
             let prefix = format!("{volume}-");
             disks.values().try_for_each(|disk| disk.remove_files(&prefix))?;

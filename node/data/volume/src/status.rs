@@ -93,6 +93,15 @@ pub struct VolumeSpace {
     pub occupied_bytes: u64,
     /// The file has only the index and the deletes. The bytes are in segments.
     pub is_stub: bool,
+    /// Another disk of this node has an equal file.
+    pub has_twin: bool,
+}
+
+impl VolumeSpace {
+    /// What the file and its twin occupy together.
+    pub fn stored_bytes(&self) -> u64 {
+        self.occupied_bytes * (1 + u64::from(self.has_twin))
+    }
 }
 
 /// The state of a volume on this node.

@@ -19,6 +19,7 @@
 
 pub(crate) mod appender;
 pub(crate) mod batch_layout;
+mod each_copy;
 pub(crate) mod finding;
 pub(crate) mod hole_punch;
 pub(crate) mod index_rebuild;
@@ -26,6 +27,7 @@ pub(crate) mod mirror;
 pub(crate) mod open;
 pub(crate) mod overview;
 pub(crate) mod packing;
+mod pairing;
 pub(crate) mod reader;
 pub(crate) mod repair;
 pub(crate) mod replica_file;
@@ -230,6 +232,7 @@ impl Volume {
     fn space_of(&self, live_bytes: u64, committed: u64) -> VolumeSpace {
         VolumeSpace {
             is_stub: self.disk.is_stub,
+            has_twin: self.disk.has_twin(),
             live_bytes,
             deleted_bytes: committed.saturating_sub(VOLUME_HEADER_SIZE + live_bytes),
             occupied_bytes: match self.disk.is_stub {

@@ -1,4 +1,5 @@
-//! Moves volumes between the disks of this node, one at a time, to drain and to balance them.
+//! Moves volumes between the disks of this node, one at a time, to drain and to balance them. It also makes and removes
+//! the twins of volumes.
 //!
 //! Invariants: nothing moves while repair is paused. A volume that can't move does not hold up the others.
 
@@ -6,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_types::{DiskId, VolumeId};
+use meridian_topology::DiskStep;
+use meridian_types::VolumeId;
 use meridian_volume::VolumeError;
 use meridian_workers::Health;
 use tokio::time::{Instant, sleep};
@@ -29,29 +31,32 @@ pub(super) async fn run(disks: Arc<Disks>, health: Health) {
         let misplaced = disks.volumes.data_disks().set_disk_types(disk_types.collect());
         let has_several = disks.volumes.data_disks().probed_disks().len() > 1;
         let next =
-            has_several.then(|| disks.volumes.data_disks().next_move(|volume| !failed.contains_key(&volume))).flatten();
+            has_several.then(|| disks.volumes.data_disks().next_step(|volume| !failed.contains_key(&volume))).flatten();
         let is_paused = next.is_some() && disks.local.control.repairs().is_repair_paused();
         let is_draining =
             || disks.volumes.data_disks().disks().iter().any(|disk| disk.drain.is_some() && disk.volumes > 0);
+        let exposed = if next.is_none() { disks.volumes.twins().count_on_one_drive() } else { 0 };
         *disks.problem.lock() = match failed.first_key_value() {
             _ if is_paused => Some("repair is paused; see `meridian repair resume`".to_owned()),
             Some((volume, (_, error))) => Some(format!("volume {volume} can't be moved: {error}")),
             None if has_several && next.is_none() && is_draining() => {
                 Some("the other disks have no room; add a disk, or drain the node".to_owned())
             }
+            None if exposed > 0 => Some("no second drive works and has room; add a disk".to_owned()),
             None if misplaced > 0 && next.is_none() => {
                 Some(format!("{misplaced} volumes find no room on the type of disks of their class; add such a disk"))
             }
             None => None,
         };
-        let Some((volume, to)) = next.filter(|_| !is_paused) else {
+        let Some(step) = next.filter(|_| !is_paused) else {
             if failed.is_empty() {
                 health.succeeded();
             }
             sleep(INTERVAL).await;
             continue;
         };
-        if let Err(error) = move_one(&disks, volume, to).await
+        let volume = step.volume();
+        if let Err(error) = take(&disks, step).await
             && disks.volumes.role(volume).is_some()
         {
             tracing::warn!(%volume, %error, "a volume was not moved to another disk");
@@ -61,12 +66,16 @@ pub(super) async fn run(disks: Arc<Disks>, health: Health) {
     }
 }
 
-async fn move_one(disks: &Disks, volume: VolumeId, to: DiskId) -> Result<(), VolumeError> {
-    let mut running = disks.volumes.data_disks().move_to(volume, to).await?;
+async fn take(disks: &Disks, step: DiskStep) -> Result<(), VolumeError> {
+    let mut running = match step {
+        DiskStep::Move { volume, from, to } => disks.volumes.data_disks().copy_to(volume, to, Some(from)).await?,
+        DiskStep::Copy { volume, to } => disks.volumes.data_disks().copy_to(volume, to, None).await?,
+        DiskStep::Drop { volume, from } => return disks.volumes.twins().drop_copy(volume, from).await,
+    };
     while !disks.local.control.repairs().is_repair_paused() {
         let began = Instant::now();
         let Some((next, _)) = running.step().await? else {
-            tracing::info!(%volume, "a volume has moved to another disk");
+            tracing::info!(?step, "a volume has reached another disk");
             break;
         };
         running = next;

@@ -68,7 +68,8 @@ pub(super) async fn run(volumes: Arc<VolumeSet>, health: Health) {
         if !disks.is_empty() || volumes.data_disks().has_failed_disk() {
             let volumes = Arc::clone(&volumes);
             let close = move || {
-                volumes.data_disks().close_failed_disks()?;
+                let reopened = volumes.twins().reopen_stuck();
+                volumes.data_disks().close_failed_disks().and(reopened)?;
                 Ok::<_, VolumeError>(if writes { volumes.note_lengths() } else { Ok(()) }?)
             };
             let Ok(closed) = spawn_blocking(close).await else { return };

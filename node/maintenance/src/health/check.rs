@@ -44,6 +44,7 @@ kinds! {
     TooFewCopies "too-few-copies" Warning "protection-is-missing",
     MirrorsMissing "mirrors-missing" Warning "protection-is-missing",
     MirrorsFilling "mirrors-filling" Warning "protection-is-missing",
+    SecondDriveMissing "second-drive-missing" Warning "protection-is-missing",
     SegmentsMissing "segments-missing" Warning "protection-is-missing",
     SegmentsShareDisks "segments-share-disks" Warning "protection-is-missing",
     ConversionHeld "conversion-held" Warning "protection-is-missing",

@@ -24,7 +24,7 @@ impl Peers {
     /// Returns the live bytes in the volume's file on `node`, and the disk space that the file occupies.
     pub(crate) fn space_at(&self, node: NodeId, volume: VolumeId) -> Option<(u64, u64)> {
         if node == self.local.node() {
-            return self.local.volumes.space(volume).map(|space| (space.live_bytes, space.occupied_bytes));
+            return self.local.volumes.space(volume).map(|space| (space.live_bytes, space.stored_bytes()));
         }
         self.siblings.get(node)?.volume(volume).map(|state| (state.live_bytes, state.occupied_bytes))
     }

@@ -99,6 +99,9 @@ async fn open_volumes(config: &NodeConfig, clock: Arc<HybridClock>) -> Result<Ar
     let config = config.clone();
     let open = move || {
         let volumes = VolumeSet::open_disks(setup, clock, options)?;
+        if config.disks.len() > 1 {
+            volumes.twins().allow_shared_drives();
+        }
         take_declared_disks(&config, &volumes).map(|()| volumes)
     };
     meridian_env::spawn_blocking(open).await?
@@ -126,7 +129,7 @@ fn take_declared_disks(config: &NodeConfig, volumes: &VolumeSet) -> Result<()> {
     }
     let is_declared = config.disks.iter().any(|disk| path_of(disk) == config.data);
     if let Some(own) = volumes.data_disks().disks().into_iter().find(|disk| disk.path == config.data && !is_declared) {
-        volumes.data_disks().drain_disk(own.id, Some("node.toml declares other disks".to_owned()))?;
+        volumes.data_disks().drain_disk(own.id, Some(meridian_volume::DRAINED_AS_UNDECLARED.to_owned()))?;
     }
     write_atomically(&mark, b"")
 }

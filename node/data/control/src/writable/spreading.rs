@@ -82,7 +82,7 @@ impl Writable {
             meridian_env::spawn_blocking(move || files.data_disks().append_disks(code.code)).await.unwrap_or_default();
         let mut volumes = Vec::new();
         for disk in disks {
-            let on_disk = || self.first_of(class, |volume| self.files.data_disks().disk_of(volume) == Some(disk));
+            let on_disk = || self.first_of(class, |volume| self.files.data_disks().disks_of(volume).contains(&disk));
             // Writers that have no volume wait for this lock, so it is held for one volume at a time.
             let _growing = self.growing.lock().await;
             let primary = self.placement.select(&self.proposing.registry(), code).map(|set| set.primary);

@@ -199,6 +199,11 @@ impl VolumeFile {
         Arc::new(Self { file, packed: RwLock::new(None), writes: AtomicU64::new(0) })
     }
 
+    /// For reading a volume that is packed already.
+    pub(crate) fn of_packed(file: Arc<dyn DiskFile>, packed: Packed) -> Arc<Self> {
+        Arc::new(Self { file, packed: RwLock::new(Some(packed)), writes: AtomicU64::new(0) })
+    }
+
     /// Switches reads to the packed file. Truncates the volume file to its header, unless the volume file extends
     /// beyond the packed range. Returns the previous packed file.
     pub(crate) fn use_packed(&self, packed: Packed) -> Result<Option<Packed>, DiskError> {

@@ -98,14 +98,15 @@ impl VolumeSet {
         self.summaries().iter().filter(|it| it.was_damaged).map(|it| it.volume).filter(is_damaged).collect()
     }
 
-    /// Reads the damaged ranges of a volume again, and removes those that are now intact from the list of damaged
-    /// ranges.
+    /// Repairs the damaged ranges of a volume from its twin, if it has one. Then reads them again, and removes those
+    /// that are now intact from the list of damaged ranges.
     ///
     /// # Errors
     /// `NoSuchVolume`.
     pub async fn recheck_damage(&self, volume: VolumeId) -> Result<(), VolumeError> {
         let volume = self.opened(volume)?;
         blocking(move || {
+            volume.repair_from_copies();
             repair::recheck(&volume);
             Ok(())
         })
@@ -150,6 +151,7 @@ impl VolumeCheck {
             }
         };
         files_restored += recover_deletes(&volume)?;
+        files_restored += u64::from(volume.restore_twin_records()?);
         let offset = offset.max(VOLUME_HEADER_SIZE);
         Ok(Self { volume, journal, waiting: VecDeque::new(), offset, files_restored, has_rebuilt: false })
     }
@@ -187,16 +189,27 @@ impl VolumeCheck {
         }
         let committed = volume.committed();
         let start = self.offset;
-        let mut window = Window::from_device(volume.data.clone(), committed);
+        let packed = volume.data.packed_names();
+        let files = volume.copy_files()?;
+        let mut windows: Vec<Window> = files.iter().map(|file| Window::from_device(file.clone(), committed)).collect();
         let mut part = CheckedPart { offset: start, read_bytes: 0, damaged: 0 };
         let mut is_live = volume.live_test();
         for _ in 0..ENTRIES_IN_STEP_MAX {
             let Some((key, location)) = self.next_entry(committed)? else { break };
             let (offset, size) = (location.offset(), span(location.length));
             if is_live(key, offset) {
+                let mut is_intact = true;
+                for (file, window) in files.iter().zip(&mut windows) {
+                    is_intact &= is_whole(&volume, &**file, window, key, location)?;
+                }
+                if !is_intact && files.len() > 1 && volume.data.packed_names() != packed {
+                    // The needles have moved to other files, which the next step opens.
+                    self.waiting.push_front((key, location));
+                    return self.check_part(size_max);
+                }
                 // Call `is_live` again after a failed check. The needle may have been deleted during the read, and its
                 // space returned to the file system.
-                if !is_whole(&volume, &mut window, key, location)? && is_live(key, offset) {
+                if !is_intact && is_live(key, offset) {
                     let range = DamagedRange { offset, length: size, key: Some(key) };
                     part.damaged += u64::from(volume.note_damage(range));
                 }
@@ -259,6 +272,7 @@ fn open_journal(volume: &Volume) -> Result<Option<JournalReader>, VolumeError> {
 /// Whether a needle's bytes are as they were written. Returns false for bytes that can't be read.
 fn is_whole(
     volume: &Volume,
+    file: &dyn DiskFile,
     window: &mut Window,
     key: NeedleKey,
     location: NeedleLocation,
@@ -273,7 +287,7 @@ fn is_whole(
     }
     // The window reads ahead, so the unreadable bytes may be after this needle.
     let mut bytes = vec![0; size];
-    match volume.data.read_at(&mut bytes, location.offset()) {
+    match file.read_at(&mut bytes, location.offset()) {
         Ok(read) => Ok(is_valid(&bytes[..read])),
         Err(error) if error.is_not_found() => Err(VolumeError::FileMissing(volume.id())),
         Err(error) => {
@@ -298,6 +312,13 @@ fn restore_small_files(volume: &Volume) -> Result<u64, VolumeError> {
     }
     let mut restored = 0;
     if !volume.disk.is_stub {
+        let header = header_of(volume);
+        let has_header = |file: &Arc<dyn DiskFile>| {
+            let mut first = [0; VOLUME_HEADER_SIZE as usize];
+            let read = file.read_at(&mut first, 0).unwrap_or(0);
+            file_header::decode(FileKind::Data, &first[..read]).as_ref() == Ok(&header)
+        };
+        let have_headers = volume.copy_files()?.iter().all(has_header);
         let _journal = volume.journal.lock();
         let committed = volume.committed();
         let length = volume.data.length()?;
@@ -306,10 +327,7 @@ fn restore_small_files(volume: &Volume) -> Result<u64, VolumeError> {
             volume.data.truncate(committed).map_err(|error| volume.fail(&error))?;
             restored += 1;
         }
-        let mut first = [0; VOLUME_HEADER_SIZE as usize];
-        let read = volume.data.read_at(&mut first, 0).unwrap_or(0);
-        let header = header_of(volume);
-        if file_header::decode(FileKind::Data, &first[..read]).as_ref() != Ok(&header) {
+        if !have_headers {
             let header = file_header::encode(FileKind::Data, &header);
             volume.data.write_at(&[IoSlice::new(&header)], 0).map_err(|error| volume.fail(&error))?;
             volume.tail.lock().damaged.retain(|range| range.offset >= VOLUME_HEADER_SIZE);

@@ -197,7 +197,11 @@ impl DataDisks<'_> {
     /// The disks in the order in which they were added. Reads their free space.
     pub fn disks(&self) -> Vec<DiskStatus> {
         let mut used = BTreeMap::<DiskId, (u64, u64)>::new();
-        let volumes = self.set.all_opened().into_iter().map(|it| (it.disk.current().id, it.space().occupied_bytes));
+        let copies = |volume: Arc<Volume>| {
+            let occupied_bytes = volume.space().occupied_bytes;
+            volume.disk.disks().into_iter().map(move |disk| (disk.id, occupied_bytes))
+        };
+        let volumes = self.set.all_opened().into_iter().flat_map(copies);
         for (disk, occupied_bytes) in
             volumes.chain(self.set.segment_files().segments().iter().map(|it| (it.disk, it.occupied_bytes)))
         {
@@ -240,9 +244,9 @@ impl DataDisks<'_> {
         self.table().domain_count(|_| true)
     }
 
-    /// The disk with the file of a volume.
-    pub fn disk_of(&self, volume: VolumeId) -> Option<DiskId> {
-        Some(self.set.opened(volume).ok()?.disk.current().id)
+    /// The disks with a file of a volume.
+    pub fn disks_of(&self, volume: VolumeId) -> Vec<DiskId> {
+        self.set.opened(volume).map(|it| it.disk.disks().iter().map(|disk| disk.id).collect()).unwrap_or_default()
     }
 
     /// Whether a disk that gets new files has more free space than its reserve, which needles may not use.
@@ -267,7 +271,7 @@ impl DataDisks<'_> {
     /// Whether the disk of a volume seems to hang. While its files are being created, any disk may be the one.
     pub fn is_on_late_disk(&self, volume: VolumeId) -> bool {
         match self.set.opened(volume) {
-            Ok(volume) => volume.disk.current().is_late(),
+            Ok(volume) => volume.disk.disks().iter().any(|disk| disk.is_late()),
             Err(_) => self.set.creating.is_locked(volume) && self.table().all().any(|(_, disk)| disk.is_late()),
         }
     }
@@ -336,6 +340,12 @@ impl DataDisks<'_> {
         }
     }
 
+    /// A disk whose identity has just been read (no-identity-no-writes).
+    pub(super) fn probed(&self, id: DiskId) -> Result<Arc<DataDisk>, VolumeError> {
+        self.probe_disk(id)?;
+        Ok(Arc::clone(self.table().get(id)?.1))
+    }
+
     /// Takes a disk out of use. It does not block. `close_failed_disks` must follow.
     pub fn fail_disk(&self, id: DiskId, reason: String) {
         if let Ok((_, disk)) = self.table().get(id) {
@@ -362,6 +372,7 @@ impl DataDisks<'_> {
             return Ok(());
         }
         self.set.segments.write().retain(|_, segment| segment.disk.works());
+        self.set.twins().leave_failed_disks();
         let closed: Vec<_> =
             self.set.slots.write().extract_if(.., |_, slot| !slot.volume.disk.current().works()).collect();
         for (volume, slot) in closed {
@@ -374,9 +385,11 @@ impl DataDisks<'_> {
     }
 
     /// Makes sure that no failed disk returns with an older file of a volume that takes appends here. Such a file
-    /// would pass for the whole replica (seal-keeps-acknowledged).
+    /// would pass for the whole replica (seal-keeps-acknowledged). A volume that has lost its twin takes no more.
     pub(super) fn note_written(&self, volumes: &[Arc<Volume>]) -> Result<(), DiskError> {
-        let is_written = |it: &&Arc<Volume>| it.role != ReplicaRole::Mirror && it.tail.lock().phase == Phase::Open;
+        let is_written = |it: &&Arc<Volume>| {
+            !it.end_appends_without_twin() && it.role != ReplicaRole::Mirror && it.tail.lock().phase == Phase::Open
+        };
         self.note_obsolete(volumes.iter().filter(is_written).map(|it| (it.id(), Some(it.disk.current().id))))
     }
 
@@ -541,7 +554,7 @@ impl DataDisks<'_> {
                     return Err(refused("it still gets files; drain it first"));
                 }
                 let names = disk.device.list(&disk.directory)?;
-                let is_elsewhere = |volume| self.set.opened(volume).is_ok_and(|it| it.disk.current().id != id);
+                let is_elsewhere = |volume| self.set.opened(volume).is_ok_and(|it| !it.disk.is_on(id));
                 let mut volumes = names.iter().filter_map(|name| super::loading::volume_of(name));
                 if let Some(volume) = volumes.find(|volume| !is_elsewhere(*volume)) {
                     return Err(refused(format!("it still has files of volume {volume}")));

@@ -1,14 +1,15 @@
 //! Opens the volumes that are on a disk, when the node starts or when a failed disk returns.
 //!
-//! Two disks may have files of the same volume: after an interrupted move, and if a file was rebuilt while its disk was
-//! out of use. Invariant: the more complete file is used, and gets the deletes of the other one. The other one is
-//! removed only if the used file is intact and has all of its bytes (returning-disk-merges).
+//! Two disks may have files of the same volume: a twin, after an interrupted move, and if a file was rebuilt while its
+//! disk was out of use. Invariant: the more complete file is used, and gets the deletes of the other one. The other one
+//! becomes its twin, or is removed if the used file is intact and has all of its bytes (returning-disk-merges).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use meridian_env::DiskError;
+use meridian_topology::TwinNeed;
 use meridian_types::{Planted, VolumeId};
 
 use crate::disks::volume_disk::VolumeDisk;
@@ -58,6 +59,14 @@ impl VolumeSet {
             let holds_needles = open::holds_needles(&**disk, &files)?;
             return if holds_needles { Err(bad("it holds needles, but has no state file")) } else { Ok(()) };
         }
+        // At the start, the need is not known yet. A twin that turns out to be unwanted is removed later.
+        let may_pair = |known: &Volume| !has_returned || self.twins().need(known.id()) != TwinNeed::Unwanted;
+        let known = volume_of(&disk.stem).and_then(|volume| self.opened(volume).ok());
+        let known = known.filter(|known| known.disk.stem == disk.stem && !known.disk.is_on(disk.current().id));
+        let may_pair = known.as_deref().is_some_and(may_pair);
+        if let Some(known) = known.filter(|known| may_pair && known.pair_if_equal(&disk.current())) {
+            return known.measure();
+        }
         let volume = Arc::new(open::open(disk, &files, &self.changes)?);
         // Sort the index now, so that startup never holds the indexes of all volumes in memory.
         if volume.wants_sorting()
@@ -71,14 +80,14 @@ impl VolumeSet {
         }
         let outcome = match self.opened(volume.id()) {
             Err(_) => self.add(volume),
-            Ok(known) if known.identity == volume.identity => self.merge(known, volume),
+            Ok(known) if known.identity == volume.identity => self.merge(known, volume, may_pair),
             Ok(_) => Err(bad("another file of this volume is open")),
         };
         self.replacements.fetch_add(1, Ordering::Relaxed);
         outcome
     }
 
-    fn merge(&self, known: Arc<Volume>, found: Arc<Volume>) -> Result<(), VolumeError> {
+    fn merge(&self, known: Arc<Volume>, found: Arc<Volume>, may_pair: bool) -> Result<(), VolumeError> {
         let rank = |volume: &Volume| {
             let status = volume.status();
             let has_bytes = !status.space.is_stub;
@@ -99,11 +108,13 @@ impl VolumeSet {
         };
         take_over().inspect_err(|_| other.disk.set_closed(false))?;
         other.stop();
-        let (status, disk) = (used.status(), other.disk.current());
+        if may_pair && !other.disk.has_twin() && used.pair_with(&other) {
+            return used.measure();
+        }
+        let status = used.status();
         let is_intact = status.damaged.is_empty() && status.durable >= other.committed();
         if is_intact || other.status().needles == 0 || other.disk.is_stub {
-            disk.mark(&other.disk.stem)?;
-            disk.remove_marked(&other.disk.stem)?;
+            other.disk.discard()?;
         }
         Ok(())
     }

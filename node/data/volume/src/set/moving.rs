@@ -1,12 +1,14 @@
-//! Chooses the disk of a new file, and moves volumes between the disks of a node. `meridian_topology` decides, and
-//! `volume_disk` copies the files.
+//! Chooses the disk of a new file, and moves or copies volumes between the disks of a node. `meridian_topology`
+//! decides, and `volume_disk` copies the files.
 //!
 //! Invariants: one volume moves at a time. While it moves, no other file of it is created on the target disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use meridian_topology::{PlannedDisk, PlannedFile, append_disks, choose_disk, plan_disk_move};
+use meridian_topology::{
+    DiskStep, PlannedDisk, PlannedFile, append_disks, choose_disk, plan_disk_move, plan_twin_step,
+};
 use meridian_types::{ClassId, DiskId, ReplicaCode, VolumeId};
 
 use super::data_disks::{DataDisks, refused};
@@ -21,24 +23,31 @@ const NEW_MIRROR_BYTES: u64 = 1 << 20;
 /// The free space of a disk that does not know it.
 const UNKNOWN_FREE_BYTES: u64 = 1 << 50;
 
-/// Moves a volume to another disk, step by step. If it is dropped before the last step, the volume stays where it is.
+/// Moves a volume to another disk or gives it a twin there, step by step. If it is dropped before the last step, the
+/// volume stays where it is.
 pub struct DiskMove {
     set: Arc<VolumeSet>,
     volume: Arc<Volume>,
+    from: Arc<DataDisk>,
     to: Arc<DataDisk>,
+    keeps_source: bool,
     has_caught_up: bool,
 }
 
 impl DataDisks<'_> {
-    /// Sets the type of disks of each storage class. Returns how many volumes are on a disk of another type.
+    /// Sets the type of disks of each storage class. Returns how many volumes are only on disks of another type.
     pub fn set_disk_types(&self, disk_types: BTreeMap<Option<ClassId>, String>) -> usize {
         let (table, volumes) = (self.table(), if disk_types.is_empty() { Vec::new() } else { self.set.all_opened() });
         *self.set.disk_types.lock() = disk_types;
-        let types = volumes.iter().filter_map(|it| self.disk_type(it.code).zip(table.get(it.disk.current().id).ok()));
-        types.filter(|(wanted, (record, _))| *wanted != record.disk_type).count()
+        let is_misplaced = |volume: &&Arc<Volume>| {
+            let Some(wanted) = self.disk_type(volume.code).filter(|_| !volume.disk.is_stub) else { return false };
+            let has_type = |disk: &Arc<DataDisk>| table.get(disk.id).is_ok_and(|(it, _)| it.disk_type == wanted);
+            !volume.disk.disks().iter().any(has_type)
+        };
+        volumes.iter().filter(is_misplaced).count()
     }
 
-    fn disk_type(&self, code: ReplicaCode) -> Option<String> {
+    pub(super) fn disk_type(&self, code: ReplicaCode) -> Option<String> {
         self.set.disk_types.lock().get(&code.class()).cloned()
     }
 
@@ -64,17 +73,17 @@ impl DataDisks<'_> {
                 ReplicaRole::Mirror => volume.committed() < NEW_MIRROR_BYTES,
                 _ => !matches!(volume.tail.lock().phase, Phase::Sealed { .. }),
             };
-            let (id, occupied_bytes) = (volume.disk.current().id, volume.space().occupied_bytes);
-            let (may_move, disk_type) = (may_move(volume.id()), self.disk_type(volume.code));
-            if let Some(disk) = disks.iter_mut().find(|disk| disk.id == id) {
-                let is_mirror = volume.role == ReplicaRole::Mirror;
+            let copies = volume.disk.disks();
+            for disk in disks.iter_mut().filter(|disk| copies.iter().any(|copy| copy.id == disk.id)) {
+                let twin = copies.iter().map(|copy| copy.id).find(|id| *id != disk.id);
                 disk.files.push(PlannedFile {
                     volume: volume.id(),
-                    occupied_bytes,
+                    occupied_bytes: volume.space().occupied_bytes,
                     is_growing,
-                    is_mirror,
-                    may_move,
-                    disk_type,
+                    is_mirror: volume.role == ReplicaRole::Mirror,
+                    may_move: may_move(volume.id()),
+                    disk_type: self.disk_type(volume.code),
+                    twin,
                 });
             }
         }
@@ -88,6 +97,7 @@ impl DataDisks<'_> {
                     is_mirror: false,
                     may_move,
                     disk_type,
+                    twin: None,
                 });
             }
         }
@@ -119,10 +129,15 @@ impl DataDisks<'_> {
 
     /// The disks that suit the appends of a code as well as the one that a new file would get.
     pub fn append_disks(&self, code: ReplicaCode) -> Vec<DiskId> {
+        append_disks(&self.quick_disks(), self.disk_type(code).as_deref())
+    }
+
+    /// The working disks that do not seem to hang.
+    pub(super) fn quick_disks(&self) -> Vec<PlannedDisk> {
         let mut disks = self.planned_disks(|_| false, DataDisk::free_bytes);
         let table = self.table();
         disks.retain(|disk| table.get(disk.id).is_ok_and(|(_, disk)| !disk.is_late()));
-        append_disks(&disks, self.disk_type(code).as_deref())
+        disks
     }
 
     /// Puts the file of `volume` on this disk, if it is the next one that is asked for, and the disk works.
@@ -130,37 +145,55 @@ impl DataDisks<'_> {
         *self.set.wanted_disk.lock() = Some((volume, disk));
     }
 
-    /// The volume that should move next, and its new disk. Reads the free space of the disks. While a segment is
-    /// written, only draining goes on, because two moves that each even out the disks would together reverse them.
-    pub fn next_move(&self, may_move: impl Fn(VolumeId) -> bool) -> Option<(VolumeId, DiskId)> {
+    /// What should change next: twins come first, and then moves. Reads the free space of the disks. While a segment is
+    /// written, no volume moves for balance, because two moves that each even out the disks would together reverse
+    /// them.
+    pub fn next_step(&self, may_move: impl Fn(VolumeId) -> bool) -> Option<DiskStep> {
         let writes_segment = self.table().working().any(|(_, disk)| !disk.drafts.lock().is_empty());
-        let mut disks = self.planned_disks(may_move, DataDisk::free_bytes);
+        let mut disks = self.planned_disks(&may_move, DataDisk::free_bytes);
+        let places = self.set.twins().places();
+        let mut copies = self.set.twins().planned_copies();
+        let is_filling = |volume| self.set.opened(volume).is_ok_and(|it| it.tail.lock().phase == Phase::Filling);
+        copies.retain(|it| may_move(it.volume) && !is_filling(it.volume));
         let staying = disks.iter_mut().filter(|disk| writes_segment && !disk.is_draining);
         staying.flat_map(|disk| &mut disk.files).for_each(|file| file.may_move = false);
-        plan_disk_move(&disks)
+        plan_twin_step(&disks, &places, &copies).or_else(|| plan_disk_move(&disks, &places))
     }
 
-    /// Begins to move a volume. It stays in use, but the space of its deleted needles is not freed meanwhile.
+    /// Begins to copy a volume to another disk. The new files replace those on `replaced`, or else become a twin. The
+    /// volume stays in use, but the space of its deleted needles is not freed meanwhile.
     ///
     /// # Errors
-    /// `NoSuchVolume`; `DiskRefused` if another volume is moving, or the disk has needles of this one; `Disk`.
-    pub async fn move_to(&self, volume: VolumeId, to: DiskId) -> Result<DiskMove, VolumeError> {
+    /// `NoSuchVolume`; `DiskRefused` if another volume is moving, or the disk has needles that this one may need;
+    /// `Disk`.
+    pub async fn copy_to(
+        &self,
+        volume: VolumeId,
+        to: DiskId,
+        replaced: Option<DiskId>,
+    ) -> Result<DiskMove, VolumeError> {
         let set = self.set.shared();
         blocking(move || {
             let _creating = set.creating.lock(volume);
-            let (volume, to) = (set.opened(volume)?, Arc::clone(set.data_disks().table().get(to)?.1));
-            if set.moving.lock().is_some() || volume.disk.current().id == to.id || volume.disk.is_stub {
+            let volume = set.opened(volume)?;
+            // The replaced copy is the source, so that damage in the other one does not end up in both.
+            let mut sources = volume.disk.disks();
+            sources.retain(|disk| replaced.is_none_or(|id| disk.id == id));
+            let is_free = set.moving.lock().is_none() && !volume.disk.is_on(to) && !volume.disk.is_stub;
+            let Some(from) = sources.pop().filter(|_| is_free && sources.is_empty()) else {
                 return Err(refused("another volume is moving, or this one has moved"));
-            }
-            set.data_disks().probe_disk(to.id)?;
+            };
+            let to = set.data_disks().probed(to)?;
             to.remove_marked(&volume.disk.stem)?;
             let files = Files::of_stem(&to.directory, &volume.disk.stem);
-            if open::holds_needles(&*to.device, &files)? {
+            let keeps_source = replaced.is_none();
+            let may_be_lost_twin = (keeps_source || volume.disk.has_twin()) && volume.is_sound();
+            if !may_be_lost_twin && open::holds_needles(&*to.device, &files)? {
                 return Err(refused(format!("{} is in the way", files.data.display())));
             }
             *set.moving.lock() = Some((volume.id(), to.id));
-            let begun = DiskMove { set: Arc::clone(&set), volume, to, has_caught_up: false };
-            begun.volume.disk.begin_move(&begun.to)?;
+            let begun = DiskMove { set: Arc::clone(&set), volume, from, to, keeps_source, has_caught_up: false };
+            begun.volume.disk.begin_move(&begun.from, &begun.to)?;
             Ok(begun)
         })
         .await
@@ -174,19 +207,23 @@ impl DiskMove {
     /// `DiskFull`, `Disk`: the volume is intact on one of the two disks.
     pub async fn step(mut self) -> Result<Option<(Self, u64)>, VolumeError> {
         blocking(move || {
-            let (files, from) = (&self.volume.disk, self.volume.disk.current());
+            let files = &self.volume.disk;
             if !has_room(&*self.to.device, &self.to.directory, 0) {
                 return Err(VolumeError::DiskFull(self.volume.id()));
             }
             if self.has_caught_up {
                 let _creating = self.set.creating.lock(self.volume.id());
                 self.set.opened(self.volume.id())?;
-                if files.switch(&self.to)? {
-                    from.remove_marked(&files.stem)?;
+                if files.switch(&self.from, &self.to, self.keeps_source)? {
+                    self.volume.bump();
+                    if self.keeps_source {
+                        self.set.twins().remove_lost_copies(&self.volume);
+                    }
+                    self.from.remove_marked(&files.stem)?;
                     return self.volume.measure().map(|()| None);
                 }
             }
-            let copied = files.step(&self.to)?;
+            let copied = files.step(&self.from, &self.to)?;
             self.has_caught_up = copied < STEP_BYTES;
             Ok(Some((self, copied)))
         })

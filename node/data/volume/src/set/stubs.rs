@@ -172,7 +172,7 @@ impl Stubs<'_> {
         let set = self.set.shared();
         blocking(move || {
             let (header, creating) = (stub.status().header, set.creating.lock(volume));
-            let disk = VolumeDisk::new(&set.data_disks().disk_for(header)?, &stub.disk.stem);
+            let disk = set.twins().new_files(&set.data_disks().disk_for(header)?, &header, stub.space().live_bytes);
             let file = Arc::new(set.stubs().create_empty(&disk, &header, copy_role(&stub))?);
             drop(creating);
             let begun = Rehydration { file: Some(Arc::clone(&file)), stub };
@@ -274,9 +274,7 @@ fn pass_deletes(from: &Volume, to: &Volume) -> Result<(), VolumeError> {
 fn discard(volume: &Volume) -> Result<(), DiskError> {
     volume.stop();
     volume.disk.set_closed(true);
-    let disk = volume.disk.current();
-    disk.mark(&volume.disk.stem)?;
-    disk.remove_marked(&volume.disk.stem)
+    volume.disk.discard()
 }
 
 /// By offset. Blocks.

@@ -132,7 +132,8 @@ fn punch(volume: &Volume, holes: &[Hole], must_sync: bool) -> Result<(), VolumeE
             let header = gap::encode(volume.identity, run.start, run.end);
             let mut present = [0; NEEDLE_HEADER_SIZE];
             let read = volume.data.read_at(&mut present, run.start)?;
-            if present[..read] != header {
+            // A twin may have missed the header, in a crash or while its disk was out of use.
+            if present[..read] != header || volume.disk.has_twin() {
                 volume.data.write_at(&[IoSlice::new(&header)], run.start).map_err(failed)?;
                 must_sync = true;
             }

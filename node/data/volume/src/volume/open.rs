@@ -62,7 +62,7 @@ pub(crate) fn create(
     // The state file is written last, and its directory is synced. So a volume with a state file has all its files.
     let state = VolumeState { volume, generation, epoch, code, role, phase, committed: VOLUME_HEADER_SIZE };
     state.write(&**disk, &files.state)?;
-    open(disk, &files, changes)
+    open(disk, &files, changes).inspect(|_| disk.forget_lost_twin())
 }
 
 /// Refuses to replace files that may hold needles.

@@ -123,6 +123,8 @@ impl Packing {
         if self.volume.data.append_at(&mut bytes, size as usize, part.start)? < size as usize {
             return Err(invalid(&self.volume.files.data, "it is shorter than its needles").into());
         }
+        // These bytes replace those of both copies, so damage in one must not get into them.
+        self.volume.check_copies_have(part.start, &bytes)?;
         self.file.write_at(&[IoSlice::new(&bytes)], self.position)?;
         match self.runs.last_mut() {
             Some((start, place))

@@ -52,8 +52,23 @@ async fn find(volume: &Arc<Volume>, fid: Fid) -> Result<NeedleLocation, VolumeEr
     if let Some(found) = volume.find_cached(fid) {
         return found;
     }
-    let volume = Arc::clone(volume);
-    volume.disk.current().read(move || volume.find(fid)).await
+    on_disk(volume, move |volume| volume.find(fid)).await
+}
+
+/// Runs `work` in the queue of the volume's disk, and again if that disk fails meanwhile and a twin remains.
+async fn on_disk<T: Send + 'static>(
+    volume: &Arc<Volume>,
+    work: impl FnOnce(&Volume) -> Result<T, VolumeError> + Clone + Send + 'static,
+) -> Result<T, VolumeError> {
+    loop {
+        let disk = volume.disk.current();
+        let read = Arc::clone(volume);
+        let attempt = work.clone();
+        match disk.read(move || attempt(&read)).await {
+            Err(VolumeError::Disk(_)) if !disk.works() && volume.disk.current().works() => {}
+            outcome => return outcome,
+        }
+    }
 }
 
 async fn read_at(
@@ -65,9 +80,8 @@ async fn read_at(
     volume.check_has_bytes()?;
     if range.start > range.end || range.end > location.length {
         let Range { start, end } = range;
-        let checked = volume.clone();
         // Check the cookie first, because the error below reveals the needle's size.
-        volume.disk.current().read(move || size(&checked, fid)).await?;
+        on_disk(&volume, move |volume| size(volume, fid)).await?;
         return Err(VolumeError::RangeOutside { start, end, size: location.length });
     }
     let read = NeedleRead { fid, location, range };
@@ -76,11 +90,14 @@ async fn read_at(
             let mut buffer = vec![0; size];
             Ok(volume.data.read_cached_at(&mut buffer, offset)?.then_some(buffer))
         };
-        if let Some(bytes) = read.run(&volume, &inline)? {
-            return Ok(bytes);
+        match read.run(&volume, &inline) {
+            Ok(Some(bytes)) => return Ok(bytes),
+            Ok(None) => {}
+            Err(VolumeError::CorruptNeedle { .. }) if volume.disk.has_twin() => {}
+            Err(error) => return Err(error),
         }
     }
-    volume.disk.current().read(move || read.run_blocking(&volume)).await
+    on_disk(&volume, move |volume| read.run_blocking(volume)).await
 }
 
 /// Returns up to `size_max` bytes from the start of a needle's data, and the total length of the data.
@@ -121,36 +138,38 @@ pub(crate) async fn read_raw(volume: Arc<Volume>, offset: u64, size_max: usize) 
             return Ok(buffer.into());
         }
     }
-    volume
-        .disk
-        .current()
-        .read(move || {
-            let mut buffer = Vec::new();
-            let unchanged = volume.locks.raw.read();
-            volume.data.append_at(&mut buffer, size as usize, offset)?;
-            drop(unchanged);
-            let is_whole = match starts_whole(&volume, offset, &buffer) {
-                Some(is_whole) => is_whole,
-                // A hole may begin behind these bytes, and leave the front of a deleted needle.
-                None => is_live(&volume, offset, &buffer)?,
-            };
-            if !is_whole {
-                // The caller is copying the volume. It had copied some needles before they were replaced by a gap, so
-                // `offset` is now in the middle of that gap. Return a gap header for the rest of the gap.
-                let runs = deleted_runs(&volume)?;
-                if let Some(run) = runs.iter().find(|run| run.contains(&offset) && run.end - offset >= HEADER_SIZE) {
-                    buffer[..NEEDLE_HEADER_SIZE].copy_from_slice(&gap::encode(volume.identity, offset, run.end));
-                }
+    on_disk(&volume, move |volume| {
+        let mut buffer = Vec::new();
+        let unchanged = volume.locks.raw.read();
+        volume.data.append_at(&mut buffer, size as usize, offset)?;
+        drop(unchanged);
+        let is_whole = match starts_whole(volume, offset, &buffer) {
+            Some(is_whole) => is_whole,
+            // A hole may begin behind these bytes, and leave the front of a deleted needle.
+            None => is_live(volume, offset, &buffer)?,
+        };
+        if !is_whole && let Some(intact) = volume.read_intact_copy(offset..offset + size) {
+            return Ok(intact.into());
+        }
+        if !is_whole && volume.space().deleted_bytes > 0 {
+            // The caller is copying the volume. It had copied some needles before they were replaced by a gap, so
+            // `offset` is now in the middle of that gap. Return a gap header for the rest of the gap.
+            let runs = deleted_runs(volume)?;
+            if let Some(run) = runs.iter().find(|run| run.contains(&offset) && run.end - offset >= HEADER_SIZE) {
+                buffer[..NEEDLE_HEADER_SIZE].copy_from_slice(&gap::encode(volume.identity, offset, run.end));
             }
-            Ok(buffer.into())
-        })
-        .await
+        }
+        Ok(buffer.into())
+    })
+    .await
 }
 
-/// Checks `bytes`, which was read at `offset`. Returns false if `bytes` starts with a needle whose space was freed.
-/// Returns `None` if `bytes` ends before that needle does.
+/// Checks `bytes`, which was read at `offset`. Returns false if `bytes` starts with a needle whose space was freed,
+/// or with a damaged one that a twin may have. Returns `None` if `bytes` ends before that needle does.
 fn starts_whole(volume: &Volume, offset: u64, bytes: &[u8]) -> Option<bool> {
-    if offset < VOLUME_HEADER_SIZE || bytes.len() < NEEDLE_HEADER_SIZE || volume.space().deleted_bytes == 0 {
+    let space = volume.space();
+    let has_no_remedy = space.deleted_bytes == 0 && !space.has_twin;
+    if offset < VOLUME_HEADER_SIZE || bytes.len() < NEEDLE_HEADER_SIZE || has_no_remedy {
         return Some(true);
     }
     if !offset.is_multiple_of(crate::format::needle::ALIGNMENT) {
@@ -187,10 +206,23 @@ impl NeedleRead {
         self.range.start as usize / BLOCK_SIZE..(self.range.end as usize).div_ceil(BLOCK_SIZE)
     }
 
+    /// A needle that is damaged in one copy is read from the other. It stays listed until it is repaired.
     fn run_blocking(&self, volume: &Volume) -> Result<Bytes, VolumeError> {
+        let outcome = self.run_in(volume, &*volume.data);
+        if !matches!(outcome, Err(VolumeError::CorruptNeedle { .. })) || !volume.disk.has_twin() {
+            return outcome;
+        }
+        let files = volume.copy_files()?;
+        let mut outcomes = files.iter().map(|file| self.run_in(volume, &**file));
+        outcomes
+            .find(|it| !matches!(it, Err(VolumeError::CorruptNeedle { .. } | VolumeError::Disk(_))))
+            .unwrap_or(outcome)
+    }
+
+    fn run_in(&self, volume: &Volume, file: &dyn DiskFile) -> Result<Bytes, VolumeError> {
         let read = |size, offset| {
             let mut buffer = Vec::new();
-            Ok((volume.data.append_at(&mut buffer, size, offset)? == size).then_some(buffer))
+            Ok((file.append_at(&mut buffer, size, offset)? == size).then_some(buffer))
         };
         // A file that ends inside a committed needle has lost bytes.
         self.run(volume, &read)?.ok_or_else(|| self.corrupt(volume))

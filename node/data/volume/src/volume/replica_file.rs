@@ -269,6 +269,9 @@ impl ReplicaFile {
     pub(crate) fn append(&self, batch: &Batch) -> Result<(), VolumeError> {
         let mut journal = self.volume.journal.lock();
         self.write_and_sync(batch)?;
+        if self.volume.end_appends_without_twin() {
+            return Err(self.refusal());
+        }
         self.volume.commit_pending(&mut journal, batch.end).map(drop)
     }
 

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use meridian_env::disk::{SimulatedFileSystem, replace_file};
 use meridian_env::{FileSystem, OnDemandFileSystem, RealFileSystem};
+use meridian_topology::DiskStep;
 use meridian_types::{DiskId, Epoch, LayoutId, NeedleKey};
-use meridian_volume::{DiskSetup, SegmentName, VolumeError, VolumeOptions, VolumeSet};
+use meridian_volume::{DiskMove, DiskSetup, SegmentName, VolumeError, VolumeOptions, VolumeSet};
 
 use crate::setup::{GENERATION, append, assert_reads, clock, fid, fill, header, volume};
 
@@ -20,11 +21,11 @@ async fn open_as(owner: &str, disk: Arc<dyn FileSystem>, data: &Path) -> Arc<Vol
     set
 }
 
-async fn open(disk: &Arc<SimulatedFileSystem>) -> Arc<VolumeSet> {
+pub async fn open(disk: &Arc<SimulatedFileSystem>) -> Arc<VolumeSet> {
     open_as("one", disk.clone(), Path::new("/data")).await
 }
 
-async fn add(set: &Arc<VolumeSet>, path: impl Into<PathBuf>) -> Result<DiskId, VolumeError> {
+pub async fn add(set: &Arc<VolumeSet>, path: impl Into<PathBuf>) -> Result<DiskId, VolumeError> {
     let (set, path) = (Arc::clone(set), path.into());
     let add = move || {
         set.data_disks()
@@ -34,15 +35,19 @@ async fn add(set: &Arc<VolumeSet>, path: impl Into<PathBuf>) -> Result<DiskId, V
     tokio::task::spawn_blocking(add).await.unwrap()
 }
 
+async fn begin_move(set: &VolumeSet, to: DiskId) -> Result<DiskMove, VolumeError> {
+    set.data_disks().copy_to(volume(1), to, set.data_disks().disks_of(volume(1)).pop()).await
+}
+
 async fn move_to(set: &Arc<VolumeSet>, to: DiskId) -> Result<(), VolumeError> {
-    let mut running = set.data_disks().move_to(volume(1), to).await?;
+    let mut running = begin_move(set, to).await?;
     while let Some((next, _)) = running.step().await? {
         running = next;
     }
     Ok(())
 }
 
-fn fail(set: &VolumeSet, disk: DiskId) {
+pub fn fail(set: &VolumeSet, disk: DiskId) {
     set.data_disks().fail_disk(disk, "a test".to_owned());
     set.data_disks().close_failed_disks().unwrap();
 }
@@ -63,7 +68,7 @@ async fn a_power_cut_at_any_point_of_a_move_leaves_one_complete_file() {
         let (new, mut written, mut is_deleted) = (add(&set, "/new").await.unwrap(), 0, false);
         disk.cut_power_after(seed / 8);
         let outcome: Result<(), VolumeError> = async {
-            let mut running = Some(set.data_disks().move_to(volume(1), new).await?);
+            let mut running = Some(begin_move(&set, new).await?);
             while let Some(step) = running {
                 running = step.step().await?.map(|(next, _)| next);
                 append(&set, 1, written + 1, 5000).await?;
@@ -80,6 +85,10 @@ async fn a_power_cut_at_any_point_of_a_move_leaves_one_complete_file() {
             assert_reads(&set, 1, key, 5000).await;
         }
         assert!(!is_deleted || set.needle_size(fid(1, 0)).is_err(), "seed {seed}");
+        // A cut in the last step leaves two equal files, of which the second is an unwanted twin.
+        if let Some(DiskStep::Drop { volume, from }) = set.data_disks().next_step(|_| true) {
+            set.twins().drop_copy(volume, from).await.unwrap();
+        }
         assert_eq!(data_files(&disk), 1, "seed {seed}");
         if outcome.is_ok() {
             return assert_eq!(set.data_disks().disks()[1].volumes, 1);
@@ -130,7 +139,7 @@ async fn a_move_keeps_holes_and_follows_files_that_are_replaced() {
     let mut holes = set.punch_holes(volume(1)).await.unwrap();
     while holes.step(u64::MAX).await.unwrap().is_some() {}
     let (before, new) = (set.space(volume(1)).unwrap(), add(&set, "/new").await.unwrap());
-    let mut running = set.data_disks().move_to(volume(1), new).await.unwrap();
+    let mut running = begin_move(&set, new).await.unwrap();
     while let Some((next, _)) = running.step().await.unwrap() {
         set.rebuild_index(volume(1)).await.unwrap();
         set.sort_index(volume(1)).await.unwrap();
@@ -147,7 +156,7 @@ async fn a_volume_that_is_removed_during_its_move_leaves_no_file() {
     let disk = SimulatedFileSystem::new();
     let set = open(&disk).await;
     fill(&set, 3, 100).await;
-    let running = set.data_disks().move_to(volume(1), add(&set, "/new").await.unwrap()).await.unwrap();
+    let running = begin_move(&set, add(&set, "/new").await.unwrap()).await.unwrap();
     let (running, _) = running.step().await.unwrap().unwrap();
     set.remove(volume(1)).await.unwrap();
     assert!(running.step().await.is_err());
@@ -223,7 +232,7 @@ async fn no_volume_is_balanced_while_a_segment_is_written() {
     add(&set, "/new").await.unwrap();
     let name = SegmentName { volume: volume(3), layout: LayoutId::default(), index: 0 };
     let draft = set.segment_files().begin_segment(name, 1000, None, false).await.unwrap();
-    assert_eq!(set.data_disks().next_move(|_| true), None);
+    assert_eq!(set.data_disks().next_step(|_| true), None);
     drop(draft);
-    assert!(set.data_disks().next_move(|_| true).is_some());
+    assert!(set.data_disks().next_step(|_| true).is_some());
 }

@@ -232,7 +232,15 @@ impl Facts<'_> {
     }
 }
 
-fn disks(NodeDisks { node, disks, missing_volumes, .. }: &NodeDisks, found: &mut Vec<Check>) {
+fn disks(
+    NodeDisks { node, disks, missing_volumes, volumes_on_one_drive, problem, .. }: &NodeDisks,
+    found: &mut Vec<Check>,
+) {
+    if *volumes_on_one_drive > 0 {
+        let text = format!("{volumes_on_one_drive} volumes of {node} are on only one drive, and should be on two");
+        let step = problem.as_deref().unwrap_or("wait until they are copied; `meridian disk list` shows the progress");
+        found.push(CheckKind::SecondDriveMissing.of(node, text, step));
+    }
     for disk in disks {
         let (path, reason) = (&disk.path, disk.reason.as_deref().unwrap_or_default());
         let subject = format!("{path} on {node}");
