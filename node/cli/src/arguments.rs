@@ -24,6 +24,7 @@ pub mod secrets;
 pub mod server;
 pub mod snapshots;
 pub mod sso;
+pub mod tls;
 pub mod users;
 pub mod vdisk;
 mod workload;
@@ -175,6 +176,9 @@ pub enum Command {
     /// List and replace the keys and certificates that the nodes of a cluster share.
     #[command(subcommand)]
     Secrets(SecretsCommand),
+    /// Switch the ports for clients to TLS, and add names to their certificates.
+    #[command(subcommand)]
+    Tls(tls::TlsCommand),
     /// Import buckets from another S3 store, such as MinIO. Clients can use the buckets in this cluster during the
     /// import.
     #[command(subcommand)]

@@ -154,6 +154,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Sso(command) => commands::sso(&cli.connection, command).await,
         Command::Kms(command) => commands::kms(&cli.connection, command).await,
         Command::Secrets(command) => commands::secrets(&cli.connection, command).await,
+        Command::Tls(command) => commands::tls(&cli.connection, command),
         Command::Import(command) => commands::import(&cli.connection, command).await,
         Command::Backup(command) => commands::backup(&cli.connection, command).await,
         Command::Nfs(args) => nfs::nfs(&cli.connection, &args).await,

@@ -108,7 +108,7 @@ impl RunningNode {
     }
 
     async fn start_subsystems(config: NodeConfig, memory: ProcessMemory, recovery: recovery::Signal) -> Result<Self> {
-        let config = second_store::prepare(config)?;
+        let config = second_store::prepare(config).await?;
         let as_configured = config.clone();
         let ports = ClientPorts::open(&config)?;
         let (datacenter, node) = (config.datacenter.id, config.member.id);

@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! D/ca/{ca.pem,ca.key}      the CA; its key is needed only to add nodes and to renew certificates
+//! D/ca/client-names         further names for the certificates of the client ports; may be absent
 //! D/ready.json              endpoints and the first access key
 //! D/<dc>/<node>/            node.toml, secrets.toml, tls/{ca.pem,node.pem,node.key}, data/
 //!                           client-tls/{cert.pem,key.pem} (with --tls)
@@ -12,8 +13,10 @@
 //!
 //! Invariants: nothing that exists is overwritten; every file and directory is accessible only to its owner.
 
+pub mod client_tls;
 pub mod new_datacenter;
 pub mod new_node;
+mod returning;
 pub mod single_node;
 pub mod sites;
 
@@ -35,6 +38,7 @@ use crate::config::{
 };
 use crate::private_files::{create_directory, write_atomically};
 use crate::secrets::pki::{Authority, VALID_DAYS, Validity};
+use crate::setup::client_tls::write_client_certificate;
 use crate::setup::sites::{NODE_PORTS, Site};
 
 /// The content of the `BOOTSTRAP_MARK` file: a note for operators.
@@ -213,7 +217,17 @@ impl ClusterPlan {
         create_directory(&directory.join("ca"))?;
         write_atomically(&directory.join("ca/ca.pem"), authority.certificate_pem().as_bytes())?;
         write_atomically(&directory.join("ca/ca.key"), authority.key_pem().as_bytes())?;
+        let secrets = Secrets {
+            access_key: format!("MRDN{}", hex::encode_upper(entropy::secret::<8>())),
+            secret_key: hex::encode(entropy::secret::<20>()),
+            gossip_key: hex::encode(entropy::secret::<32>()),
+            cluster_key: hex::encode(entropy::secret::<32>()),
+        };
+        self.write_nodes(&authority, &secrets)
+    }
 
+    /// Writes the directories of the nodes, and the ready file.
+    fn write_nodes(&self, authority: &Authority, secrets: &Secrets) -> Result<ReadyFile> {
         let cluster = ClusterSection {
             name: self.name.clone(),
             id: hex::encode(entropy::secret::<16>()),
@@ -223,12 +237,6 @@ impl ClusterPlan {
             replication_is_named: self.code.is_some(),
             account: Some(meridian_object::new_account_id()),
         };
-        let secrets = Secrets {
-            access_key: format!("MRDN{}", hex::encode_upper(entropy::secret::<8>())),
-            secret_key: hex::encode(entropy::secret::<20>()),
-            gossip_key: hex::encode(entropy::secret::<32>()),
-            cluster_key: hex::encode(entropy::secret::<32>()),
-        };
         let (inside, outside) = (self.datacenters(None)?, self.datacenters(self.wan_address.as_deref())?);
         for (index, datacenter) in inside.iter().enumerate() {
             // A node uses internal addresses for the nodes of its own datacenter, and WAN addresses for the nodes of
@@ -236,12 +244,12 @@ impl ClusterPlan {
             let mut seen = outside.clone();
             seen[index] = datacenter.clone();
             for node in &datacenter.nodes {
-                self.write_node(&authority, &cluster, &secrets, &seen, datacenter, node)?;
+                self.write_node(authority, &cluster, secrets, &seen, datacenter, node)?;
             }
         }
-        let ready = self.ready_file(&inside, &secrets, authority.certificate_pem())?;
+        let ready = self.ready_file(&inside, secrets, authority.certificate_pem())?;
         // Written last: its presence shows that the cluster directory is complete.
-        write_atomically(&directory.join("ready.json"), &serde_json::to_vec_pretty(&ready)?)?;
+        write_atomically(&self.directory.join("ready.json"), &serde_json::to_vec_pretty(&ready)?)?;
         Ok(ready)
     }
 
@@ -313,7 +321,7 @@ impl ClusterPlan {
         node: &MemberSection,
         datacenter: &DatacenterSection,
     ) -> Result<ClientTlsSection> {
-        let named = |host: &str| host.replace("{node}", &node.name).replace("{datacenter}", &datacenter.name);
+        let named = |host: &str| host_of(host, &node.name, &datacenter.name);
         let own = node.s3.host();
         let hosts = [Some(own.as_str()), self.wan_address.as_deref(), self.public_address.as_deref()];
         write_client_certificate(authority, home, hosts.into_iter().flatten().map(named).collect())
@@ -353,21 +361,18 @@ fn racks(site: &Site) -> Vec<&str> {
     site.nodes.iter().map(|node| node.rack.as_str()).collect()
 }
 
-/// Writes a certificate for the client ports into the node directory `home`. The certificate is valid for the host
-/// names in `names`, and for loopback.
-fn write_client_certificate(
-    authority: &Authority,
-    home: &Path,
-    mut names: BTreeSet<String>,
-) -> Result<ClientTlsSection> {
-    names.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
-    let made = authority.issue_for_clients(names.into_iter().collect())?;
-    let (certificate, key) = ("client-tls/cert.pem".into(), "client-tls/key.pem".into());
-    let section = ClientTlsSection { certificate, key, further: Vec::new() };
-    create_directory(&home.join("client-tls"))?;
-    write_atomically(&home.join(&section.certificate), made.certificate_pem.as_bytes())?;
-    write_atomically(&home.join(&section.key), made.key_pem.as_bytes())?;
-    Ok(section)
+/// Replaces `{node}` and `{datacenter}` in a host name.
+fn host_of(pattern: &str, node: &str, datacenter: &str) -> String {
+    pattern.replace("{node}", node).replace("{datacenter}", datacenter)
+}
+
+/// Deletes the marks of new nodes in a cluster directory, because its cluster runs. The nodes may run from copies, and
+/// a machine that is installed from here again must not take the cluster for new (`one-store`).
+fn remove_marks(directory: &Path) -> Result<()> {
+    for mark in node_files(directory)?.iter().map(|file| file.with_file_name(BOOTSTRAP_MARK)).filter(|it| it.exists()) {
+        std::fs::remove_file(&mark).map_err(|error| anyhow!("remove {}: {error}", mark.display()))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -49,6 +49,13 @@ pub struct AddDatacenterArgs {
     /// The host name or IP address that other datacenters connect to, if it differs from --address.
     #[arg(long, value_name = "HOST")]
     pub wan_address: Option<String>,
+    /// The host at which the new datacenter reaches an existing node, if that differs from the node's own address. May
+    /// be repeated.
+    #[arg(long, value_name = "NODE=HOST")]
+    pub wan_address_of: Vec<String>,
+    /// All nodes use the same five ports. Each node then needs its own host, so --address must contain `{node}`.
+    #[arg(long)]
+    pub same_ports: bool,
     /// The host name or IP address that clients connect to, if it differs from --address. It is written to ready.json.
     #[arg(long, value_name = "HOST")]
     pub public_address: Option<String>,

@@ -90,7 +90,8 @@ struct Addition {
 
 async fn add(connection: &ConnectionArgs, args: &AddDatacenterArgs) -> Result<ExitCode> {
     let path = cluster_directory(args.dir.as_deref(), connection);
-    let files = ClusterFiles::open(&path)?;
+    let mut files = ClusterFiles::open(&path)?;
+    args.wan_address_of.iter().try_for_each(|pair| files.reach_at(pair))?;
     super::membership::name_files_left_out(&files.settings);
     let ready_file = connection.ready_file.clone().or_else(|| Some(files.ready_file()));
     let client = ConnectionArgs { ready_file, ..connection.clone() }.client()?;
@@ -143,6 +144,7 @@ fn plan(args: &AddDatacenterArgs) -> DatacenterPlan {
         address: args.address.clone(),
         wan_address: args.wan_address.clone(),
         port_base: args.port_base,
+        same_ports: args.same_ports,
     }
 }
 

@@ -26,6 +26,9 @@ pub async fn server(args: &ServerArgs, connection: &ConnectionArgs) -> Result<Ex
         remark(format!("warning: these variables have no effect: {}; see `meridian server --help`", unused.join(", ")));
     }
     let directory = ServerDirectory::open(&args.dir, &options)?;
+    if directory.awaits_cluster {
+        return learn_cluster(directory, &args.dir, stop).await;
+    }
     let mut config = directory.config.clone();
     config.buckets = buckets;
     config.s3.domains.extend(domains);
@@ -46,6 +49,24 @@ pub async fn server(args: &ServerArgs, connection: &ConnectionArgs) -> Result<Ex
         }
     };
     super::run_node(config, stop, Notice::UnlessAlone, greet).await
+}
+
+/// Waits until a node of the cluster calls, completes the directory, and starts again.
+async fn learn_cluster(directory: ServerDirectory, path: &Path, mut stop: StopSignals) -> Result<ExitCode> {
+    remark(format!(
+        "{} has the keys of a cluster but no data, so it begins no new store. It waits until a node of that cluster \
+         calls it at {}: give --address and --peer-address as before. To begin an empty store with these keys, create \
+         the file {} and start again",
+        path.display(),
+        directory.config.member.grpc,
+        directory.config.bootstrap_mark.display()
+    ));
+    let said = tokio::select! {
+        said = meridian_server::node::await_introduction(&directory.config) => said?,
+        () = stop.received() => return Ok(ExitCode::SUCCESS),
+    };
+    directory.adopt(path, &said)?;
+    super::restart::again(Vec::new(), &mut stop).await
 }
 
 fn options(args: &ServerArgs, connection: &ConnectionArgs, minio: &MinioEnvironment) -> Result<ServerOptions> {

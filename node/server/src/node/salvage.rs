@@ -51,7 +51,7 @@ impl RunningNode {
         Ok(())
     }
 
-    /// Returns only if the second store has nothing that this one lacks.
+    /// Returns only if the second store has nothing that is missing here.
     async fn take_over(&self, store: &SecondStore, second: &RunningNode) {
         while !store.is_copied() {
             match self.copy_from(store, second).await {
@@ -130,7 +130,7 @@ impl ObjectCopy<'_> {
                     Ok(false) if is_usable => "the cluster has another object under this key".to_owned(),
                     Ok(false) => "its bucket has another owner or kind, or was deleted".to_owned(),
                 };
-                tracing::warn!(bucket = %bucket.name, key = object.key.as_str(), reason, "an object is not copied back");
+                tracing::warn!(bucket = %bucket.name, key = object.key.as_str(), reason, "it is not copied back");
                 self.left += 1;
             }
             if !page.truncated {

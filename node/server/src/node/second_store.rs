@@ -14,6 +14,7 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use meridian_env::local_disk;
@@ -53,6 +54,8 @@ const PARTS: [&str; 15] = [
 const DISK_LISTS: [&str; 3] = ["disks.list-a", "disks.list-b", "disks.taken"];
 /// A node has ten ports, and uses the first five.
 const PORT_SHIFT: u16 = 5;
+/// The other nodes of a second store are told within this time. Until then, they would refuse this one as replaced.
+const SIBLINGS_WAIT: Duration = Duration::from_secs(10);
 
 /// Records that the store in `data` is a second one. The next start sets it aside.
 pub(super) fn record(data: &Path, date: Timestamp, known_through: Timestamp, disks: Vec<PathBuf>) -> Result<()> {
@@ -74,10 +77,13 @@ fn directories(data: &Path, file: &str) -> Vec<PathBuf> {
 
 /// Sets aside a second store that the last run has recorded. Returns the configuration with which the node starts: that
 /// for a second store, if the data directory is one.
-pub(super) fn prepare(config: NodeConfig) -> Result<NodeConfig> {
+pub(super) async fn prepare(config: NodeConfig) -> Result<NodeConfig> {
     for directory in directories(&config.data, TOLD) {
         let store = SecondStore::read(directory, TOLD)?;
         store.set_aside(&config.data).with_context(|| format!("move a second store to {}", store.path.display()))?;
+        if config.datacenter.nodes.len() > 1 {
+            tokio::time::sleep(SIBLINGS_WAIT).await;
+        }
     }
     for directory in directories(&config.data, KEEP) {
         tracing::warn!(

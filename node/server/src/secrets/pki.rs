@@ -21,6 +21,9 @@ const VALID_YEARS: i32 = 10;
 /// `VALID_YEARS` in days.
 pub const VALID_DAYS: u32 = 3652;
 
+/// The common name in the certificates for the client ports.
+pub const CLIENT_PORTS_SUBJECT: &str = "meridian client ports";
+
 pub struct Authority {
     certificate_pem: String,
     issuer: Issuer<'static, KeyPair>,
@@ -74,7 +77,7 @@ impl Authority {
     pub fn issue_for_clients(&self, names: Vec<String>) -> Result<NodeCertificate> {
         let key = KeyPair::generate().context("make a key for the client ports")?;
         let mut params = CertificateParams::new(names).context("name the client ports")?;
-        params.distinguished_name = name("meridian client ports");
+        params.distinguished_name = name(CLIENT_PORTS_SUBJECT);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         // Some clients require this extension (RFC 5280, section 4.2.1.1).

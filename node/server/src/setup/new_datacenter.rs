@@ -5,9 +5,9 @@
 //! from another node of the cluster. The node lists of the other datacenters come from the running cluster.
 //!
 //! Invariants: the only existing file that changes is `ready.json`, the list of addresses and keys for clients. It gets
-//! an entry for the new datacenter. Every file is accessible only to its owner.
+//! an entry for the new datacenter. The marks of new nodes are deleted. Every file is accessible only to its owner.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -19,7 +19,7 @@ use crate::config::{DatacenterSection, MemberSection, NodeFile, NodeSection};
 use crate::private_files::write_atomically;
 use crate::setup::new_node::{ModelNode, load_authority, member, write_identity};
 use crate::setup::sites::{DATACENTER_PORTS, NODE_PORTS, NODES_MAX, datacenter_ports};
-use crate::setup::{ReadyDatacenter, ReadyFile, ReadyNode, read_ready};
+use crate::setup::{ReadyDatacenter, ReadyFile, ReadyNode, host_of, read_ready, remove_marks};
 
 /// The name, size and addresses of a new datacenter. Missing values are derived from the other datacenters.
 #[derive(Debug, Clone)]
@@ -34,6 +34,8 @@ pub struct DatacenterPlan {
     pub wan_address: Option<String>,
     /// The first port.
     pub port_base: Option<u16>,
+    /// All nodes use the same ports.
+    pub same_ports: bool,
 }
 
 /// The directory of an existing cluster. The files of the new datacenter are written into it.
@@ -41,6 +43,8 @@ pub struct ClusterFiles {
     path: PathBuf,
     ready: ReadyFile,
     pub settings: ModelNode,
+    /// The hosts at which the new datacenter reaches existing nodes, if these differ from their own.
+    wan_hosts: BTreeMap<String, String>,
 }
 
 impl ClusterFiles {
@@ -49,7 +53,20 @@ impl ClusterFiles {
     pub fn open(path: &Path) -> Result<Self> {
         let ready = read_ready(&path.join("ready.json"))?;
         let settings = ModelNode::find(path, &ready, None)?;
-        Ok(Self { path: path.to_owned(), ready, settings })
+        Ok(Self { path: path.to_owned(), ready, settings, wan_hosts: BTreeMap::new() })
+    }
+
+    /// Lets the new datacenter reach an existing node at another host. `pair` is `NODE=HOST`.
+    ///
+    /// # Errors
+    /// `UsageError` if there is no such node, or the host is not valid.
+    pub fn reach_at(&mut self, pair: &str) -> Result<()> {
+        let is_node = |name: &str| self.ready.datacenters.iter().flat_map(|dc| &dc.nodes).any(|node| node.name == name);
+        let valid = pair.split_once('=').filter(|(node, host)| is_node(node) && Address::new(host, 1).is_ok());
+        let advice = "write NODE=HOST, with an existing node and without a port";
+        let (node, host) = valid.ok_or_else(|| UsageError(format!("--wan-address-of {pair}: {advice}")))?;
+        self.wan_hosts.insert(node.to_owned(), host.to_owned());
+        Ok(())
     }
 
     pub fn ready_file(&self) -> PathBuf {
@@ -91,7 +108,11 @@ impl ClusterFiles {
         let base = base.filter(|base| *base <= u16::MAX - datacenter_ports(plan.nodes));
         let base = base.ok_or_else(|| refused("no ports are free; give the first one with --port-base".to_owned()))?;
         // If every node has its own host, all nodes may use the same ports (`init --same-ports`).
-        let step = if address.contains("{node}") && ports.len() == 1 { 0 } else { NODE_PORTS };
+        if plan.same_ports && plan.nodes > 1 && !address.contains("{node}") {
+            let advice = "each node needs a host of its own, such as --address '{node}.example.com'";
+            return Err(refused(format!("--same-ports: {advice}")));
+        }
+        let step = if plan.same_ports || address.contains("{node}") && ports.len() == 1 { 0 } else { NODE_PORTS };
         let nodes = (0..plan.nodes).map(|index| node_entry(plan, &address, base + step * index, index));
         let nodes = nodes.collect::<Result<Vec<_>>>()?;
         for node in &nodes {
@@ -119,11 +140,19 @@ impl ClusterFiles {
         let authority = load_authority(&self.path, &model.cluster.name)?;
         let own = DatacenterSection { id: added.id, name: entry.name.clone(), nodes: members(&entry.nodes, member)? };
         let other = |other: &DatacenterEntry| -> Result<DatacenterSection> {
-            let nodes = members(&other.nodes, member_outside)?;
+            let mut nodes = members(&other.nodes, member_outside)?;
+            for node in &mut nodes {
+                if let Some(host) = self.wan_hosts.get(&node.name) {
+                    node.grpc = Address::new(host, node.grpc.port())?;
+                    node.bulk = Address::new(host, node.bulk.port())?;
+                }
+            }
             Ok(DatacenterSection { id: other.id, name: other.name.clone(), nodes })
         };
         let mut datacenters = added.others.iter().map(other).collect::<Result<Vec<_>>>()?;
         datacenters.push(own);
+        remove_marks(&self.path)?;
+        let public = |node: &NodeEntry| public.map(|host| host_of(host, &node.name, &entry.name));
         let mut configs = Vec::new();
         for node in &entry.nodes {
             let home = self.home(&entry.name, &node.name);
@@ -141,14 +170,18 @@ impl ClusterFiles {
                 joins: false,
                 datacenter_joins: true,
             };
-            let client_tls = self.settings.write_client_tls(&authority, &home, node, public)?;
+            let client_tls = self.settings.write_client_tls(&authority, &home, node, public(node).as_ref())?;
             let file = NodeFile { node: section, client_tls, datacenters: datacenters.clone(), ..model.clone() };
             let config = home.join("node.toml");
             write_atomically(&config, toml::to_string(&file)?.as_bytes())?;
             configs.push(config);
         }
         let scheme = if model.client_tls.is_some() { "https" } else { "http" };
-        let nodes = entry.nodes.iter().map(|node| ready_node(node, scheme, public)).collect::<Result<Vec<_>>>()?;
+        let nodes = entry
+            .nodes
+            .iter()
+            .map(|node| ready_node(node, scheme, public(node).as_ref()))
+            .collect::<Result<Vec<_>>>()?;
         let first = nodes.first().context("a datacenter has a node")?;
         let (name, s3, rest) = (entry.name.clone(), first.s3.clone(), first.rest.clone());
         self.ready.datacenters.retain(|known| known.name != name);
@@ -160,7 +193,7 @@ impl ClusterFiles {
 
 fn node_entry(plan: &DatacenterPlan, address: &str, base: u16, index: u16) -> Result<NodeEntry> {
     let name = format!("{}-{}", plan.name, index + 1);
-    let named = |host: &str| host.replace("{node}", &name).replace("{datacenter}", &plan.name);
+    let named = |host: &str| host_of(host, &name, &plan.name);
     let (host, outside) = (named(address), named(plan.wan_address.as_deref().unwrap_or(address)));
     let at = |host: &str, offset: u16| -> Result<String> {
         let port = base.checked_add(offset).context("the ports end at 65535")?;
@@ -228,7 +261,15 @@ mod tests {
     }
 
     fn plan() -> DatacenterPlan {
-        DatacenterPlan { name: "dc-d".into(), nodes: 2, racks: 1, address: None, wan_address: None, port_base: None }
+        DatacenterPlan {
+            name: "dc-d".into(),
+            nodes: 2,
+            racks: 1,
+            address: None,
+            wan_address: None,
+            port_base: None,
+            same_ports: false,
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! datacenter's nodes comes from the running cluster.
 //!
 //! Invariants: nothing that exists is overwritten, except `ready.json` (the list of the cluster's endpoints), to which
-//! the new node is added; every file is accessible only to its owner.
+//! the new node is added; the marks of new nodes are deleted; every file is accessible only to its owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use crate::config::{ClientTlsSection, DatacenterSection, MemberSection, NodeFile
 use crate::private_files::{create_directory, write_atomically};
 use crate::secrets::pki::{Authority, VALID_DAYS, Validity};
 use crate::setup::sites::NODE_PORTS;
-use crate::setup::{ReadyDatacenter, ReadyFile, ReadyNode, read_ready};
+use crate::setup::{ReadyDatacenter, ReadyFile, ReadyNode, host_of, read_ready, remove_marks};
 
 /// The addresses of the new node. Missing values are derived from the existing nodes.
 #[derive(Debug, Clone, Default)]
@@ -101,7 +101,7 @@ impl ModelNode {
         let mut names: BTreeSet<String> = public.cloned().into_iter().collect();
         names.insert(node.s3.parse::<Address>()?.host());
         names.insert(node.grpc_outside.parse::<Address>()?.host());
-        let own = crate::setup::write_client_certificate(authority, home, names)?;
+        let own = crate::setup::client_tls::write_client_certificate(authority, home, names)?;
         Ok(Some(ClientTlsSection { further: model.further.clone(), ..own }))
     }
 
@@ -226,7 +226,7 @@ impl ClusterDirectory {
         let named: Vec<&MemberSection> = named.collect();
         let hosts: BTreeSet<String> = named.iter().map(|node| node.s3.or_host_of(&node.grpc).host()).collect();
         let host = match (&given.address, hosts.first()) {
-            (Some(host), _) => host.replace("{node}", name).replace("{datacenter}", datacenter),
+            (Some(host), _) => host_of(host, name, datacenter),
             (None, Some(host)) if hosts.len() == 1 && (named.len() > 1 || host == "127.0.0.1") => host.clone(),
             _ => return Err(UsageError("give the new node's host with --address".to_owned()).into()),
         };
@@ -239,10 +239,7 @@ impl ClusterDirectory {
         let mut free = behind.take(usize::from(u16::MAX / NODE_PORTS)).filter(|port| !taken.contains(port));
         let base = given.port.or_else(|| if is_shared { free.next() } else { Some(first) });
         let base = base.ok_or_else(|| UsageError("no ports are free; give the first one with --port".to_owned()))?;
-        let outside = given
-            .wan_address
-            .as_ref()
-            .map_or_else(|| host.clone(), |host| host.replace("{node}", name).replace("{datacenter}", datacenter));
+        let outside = given.wan_address.as_ref().map_or_else(|| host.clone(), |host| host_of(host, name, datacenter));
         let address = |host: &str, offset: u16| -> Result<String> {
             let port = base.checked_add(offset).context("the ports end at 65535")?;
             Ok(Address::new(host, port).map_err(|error| UsageError(error.to_string()))?.to_string())
@@ -296,7 +293,9 @@ impl ClusterDirectory {
         for section in file.datacenters.iter_mut().filter(|section| section.name == datacenter) {
             *section = DatacenterSection { nodes: members.clone(), ..section.clone() };
         }
-        let public = given.public_address.as_ref();
+        let public = given.public_address.as_ref().map(|host| host_of(host, &node.name, &datacenter));
+        let public = public.as_ref();
+        remove_marks(&self.path)?;
         file.client_tls = self.settings.write_client_tls(&authority, &home, node, public)?;
         write_atomically(&config, toml::to_string(&file)?.as_bytes())?;
 

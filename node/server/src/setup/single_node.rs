@@ -15,12 +15,16 @@ use anyhow::{Context, Result, bail};
 use crate::UsageError;
 use crate::client_ports::ClientPorts;
 use crate::config::address::Address;
-use crate::config::{ClientTlsSection, LimitsSection, MemberSection, NodeConfig, NodeFile, RestSection};
+use crate::config::{
+    BOOTSTRAP_MARK, ClientTlsSection, LimitsSection, MemberSection, NodeConfig, NodeFile, RestSection,
+};
+use crate::introduction::Introduction;
 use crate::private_files::{create_directory, write_atomically};
 use crate::secrets::admin_key_in_files;
+use crate::setup::client_tls::write_client_certificate;
 use crate::setup::new_node::load_authority;
 use crate::setup::sites::EqualSites;
-use crate::setup::{ClusterPlan, ReadyFile, read_ready, write_client_certificate};
+use crate::setup::{ClusterPlan, ReadyFile, read_ready, returning};
 
 /// The node's directory within the cluster directory.
 const HOME: &str = "dc-a/dc-a-1";
@@ -93,6 +97,8 @@ pub struct ServerDirectory {
     pub ready: ReadyFile,
     /// The node has never run.
     pub is_new: bool,
+    /// The directory was made again from its CA and its secrets. The node can start only after `adopt`.
+    pub awaits_cluster: bool,
     /// Keeps a second server from changing the files.
     _lock: File,
 }
@@ -110,8 +116,13 @@ impl ServerDirectory {
             bail!(UsageError(format!("another server runs in {}; stop it first", directory.display())));
         }
         let (home, ready_path) = (directory.join(HOME), directory.join("ready.json"));
-        if !ready_path.exists() {
+        let is_whole = ["node.toml", "secrets.toml", "tls"].iter().all(|name| home.join(name).exists());
+        if !ready_path.exists() || !(is_whole || home.join("data/identity").exists()) {
             create(directory, options.partitions.unwrap_or(PARTITIONS))?;
+        }
+        let awaits_cluster = returning::awaits_cluster(&home);
+        if !awaits_cluster {
+            returning::forget(&home)?;
         }
         let (path, mut ready) = (home.join("node.toml"), read_ready(&ready_path)?);
         let stored = NodeConfig::load(&path)?;
@@ -120,7 +131,7 @@ impl ServerDirectory {
         }
         let mut file: NodeFile = toml::from_str(&std::fs::read_to_string(&path)?)?;
         let before = (toml::to_string(&file)?, serde_json::to_vec_pretty(&ready)?);
-        let (is_new, is_alone) = (stored.bootstrap_mark.exists(), is_alone(&ready));
+        let (is_new, is_alone) = (stored.bootstrap_mark.exists(), is_alone(&ready) && !awaits_cluster);
 
         let mut members = file.datacenters.iter_mut().flat_map(|it| &mut it.nodes);
         let member = members.find(|it| it.name == file.node.name).context("node.toml omits its own node")?;
@@ -130,7 +141,8 @@ impl ServerDirectory {
         let listed = own.s3.split_once("://").and_then(|(_, address)| address.parse::<Address>().ok());
         let listed = listed.filter(|it| *it != member.s3.reachable()).map(|it| it.host());
         let public = options.public_host.clone().or(listed);
-        set_addresses(member, options, is_new, is_alone)?;
+        let is_made_up = awaits_cluster && member.s3 == Address::new("127.0.0.1", S3_PORT)?;
+        set_addresses(member, options, is_new || is_made_up, is_alone || awaits_cluster)?;
         let member = member.clone();
 
         let scheme = match &options.tls {
@@ -138,10 +150,8 @@ impl ServerDirectory {
             None if file.client_tls.is_none() => "http",
             _ => "https",
         };
-        if !is_alone && (scheme == "https") != file.client_tls.is_some() {
-            bail!(UsageError(
-                "--tls: the cluster has several nodes; change [client_tls] in every node.toml".to_owned()
-            ));
+        if !is_alone && !awaits_cluster && (scheme == "https") != file.client_tls.is_some() {
+            tracing::warn!("--tls changes only this node; `meridian tls issue` gives certificates to all others");
         }
         let url = |address: &Address| -> Result<String> {
             let public = public.as_ref().map(|host| Address::new(host, address.port())).transpose();
@@ -161,7 +171,9 @@ impl ServerDirectory {
         NodeConfig::check(file.clone(), &home, secrets.clone())?;
         if let Some(tls) = &options.tls {
             let hosts = [member.s3.reachable().host(), member.rest.reachable().host(), member.grpc.host()];
-            ready.ca_pem = set_tls(directory, &mut file, tls, hosts.into_iter().chain(public).collect())?;
+            let trusted = set_tls(directory, &mut file, tls, hosts.into_iter().chain(public).collect())?;
+            let is_needed = ready.datacenters.iter().flat_map(|it| &it.nodes).any(|it| it.rest.starts_with("https:"));
+            ready.ca_pem = trusted.or(ready.ca_pem.take().filter(|_| is_needed));
         }
 
         // After a crash between these writes, the same options lead to the same files: keys count as new until
@@ -176,7 +188,15 @@ impl ServerDirectory {
         if changed_keys.is_some() {
             write_atomically(&home.join(&file.node.secrets), toml::to_string(&secrets)?.as_bytes())?;
         }
-        Ok(Self { config: NodeConfig::check(file, &home, secrets)?, ready, is_new, _lock: lock })
+        Ok(Self { config: NodeConfig::check(file, &home, secrets)?, ready, is_new, awaits_cluster, _lock: lock })
+    }
+
+    /// Completes the files in `directory` with what a node of the cluster has said. Open them again afterwards.
+    ///
+    /// # Errors
+    /// If a file can't be read or written.
+    pub fn adopt(self, directory: &Path, said: &Introduction) -> Result<()> {
+        returning::adopt(directory, &directory.join(HOME), said)
     }
 
     /// Whether the cluster still has only this node.
@@ -191,19 +211,6 @@ fn is_alone(ready: &ReadyFile) -> bool {
 
 fn create(directory: &Path, partitions: u16) -> Result<()> {
     let shown = directory.display();
-    if directory.join(HOME).join("data").exists() {
-        bail!(UsageError(format!("{shown} has the data of a node, but no ready.json; restore that file")));
-    }
-    for entry in std::fs::read_dir(directory).with_context(|| format!("read {shown}"))? {
-        let advice = match entry?.file_name().to_string_lossy().as_ref() {
-            // The others remain of a first start that was interrupted.
-            "lost+found" | "ca" | "dc-a" | "ready.partial" => continue,
-            _ if directory.join("node.toml").exists() => "it is that of one node; name the one with ready.json",
-            _ if directory.join(".minio.sys").exists() => "it is MinIO's; use another one, and then `meridian import`",
-            _ => "use an empty directory, and --bucket to create buckets",
-        };
-        bail!(UsageError(format!("{shown} is not empty: {advice}")));
-    }
     let plan = ClusterPlan {
         directory: directory.to_owned(),
         name: "meridian".to_owned(),
@@ -218,6 +225,28 @@ fn create(directory: &Path, partitions: u16) -> Result<()> {
         tls: false,
         disks: Vec::new(),
     };
+    // An operator may have put `data/secrets` back.
+    let is_in_use = directory.join(HOME).join("data/identity").exists() || directory.join("node.toml").exists();
+    if !is_in_use && returning::restore(&plan, Path::new(HOME))? {
+        return Ok(());
+    }
+    if directory.join(HOME).join("data").exists() {
+        bail!(UsageError(format!("{shown} has the data of a node, but no ready.json; restore that file")));
+    }
+    for entry in std::fs::read_dir(directory).with_context(|| format!("read {shown}"))? {
+        let advice = match entry?.file_name().to_string_lossy().as_ref() {
+            // The others remain of a first start that was interrupted.
+            "lost+found" | "ca" | "dc-a" | "ready.partial" => continue,
+            "ready.json" => "it has lost its `ca` and its secrets.toml; put them back",
+            _ if directory.join("node.toml").exists() => "it is that of one node; name the one with ready.json",
+            _ if directory.join(".minio.sys").exists() => "it is MinIO's; use another one, and then `meridian import`",
+            _ => "use an empty directory, and --bucket to create buckets",
+        };
+        bail!(UsageError(format!("{shown} is not empty: {advice}")));
+    }
+    // The mark comes first, so that the keys of an interrupted first start are not taken for those of a cluster.
+    create_directory(&directory.join(HOME))?;
+    write_atomically(&directory.join(HOME).join(BOOTSTRAP_MARK), b"")?;
     plan.write().map(drop)
 }
 
@@ -341,12 +370,29 @@ mod tests {
         };
         let first = addresses(&options(":7000", None));
         assert_eq!(first.as_deref(), Some("0.0.0.0:7000 0.0.0.0:7001 127.0.0.1:7002 127.0.0.1:7004"));
-        std::fs::remove_file(directory.path().join(HOME).join(crate::config::BOOTSTRAP_MARK)).unwrap();
+        std::fs::remove_file(directory.path().join(HOME).join(BOOTSTRAP_MARK)).unwrap();
         for refused in [options(":65534", None), options(":8000", Some("0.0.0.0")), options("h:8000", Some("h:8000"))] {
             assert_eq!(addresses(&refused), None);
         }
         assert_eq!(addresses(&ServerOptions::default()), first);
         assert_eq!(addresses(&options("a:8000", Some("b"))).as_deref(), Some("a:8000 a:8001 b:8002 b:8004"));
+    }
+
+    #[test]
+    fn kept_keys_are_never_replaced_and_begin_no_store() {
+        let [old, new] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let secrets = ServerDirectory::open(old.path(), &ServerOptions::default()).unwrap().config.secrets;
+        std::fs::rename(old.path().join("ca"), new.path().join("ca")).unwrap();
+        let key = std::fs::read(new.path().join("ca/ca.key")).unwrap();
+        let refusal = ServerDirectory::open(new.path(), &ServerOptions::default()).err().unwrap();
+        assert!(refusal.to_string().contains("secrets.toml of any of its nodes"), "{refusal}");
+        std::fs::rename(old.path().join(HOME).join("secrets.toml"), new.path().join("secrets.toml")).unwrap();
+        for _ in 0..2 {
+            let opened = ServerDirectory::open(new.path(), &options(":7000", None)).unwrap();
+            assert!(opened.awaits_cluster && !opened.is_new && opened.config.member.grpc.port() == 7002);
+            assert_eq!(opened.config.secrets.cluster_key, secrets.cluster_key);
+        }
+        assert_eq!(std::fs::read(new.path().join("ca/ca.key")).unwrap(), key);
     }
 
     #[test]
