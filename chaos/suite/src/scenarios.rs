@@ -81,6 +81,7 @@ pub fn all() -> Vec<Scenario> {
         protection::all,
         protection::recovery::all,
         protection::health::all,
+        protection::survival::all,
         reclaim::all,
         remotes::all,
         renames::all,

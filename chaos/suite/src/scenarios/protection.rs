@@ -2,6 +2,7 @@
 
 pub mod health;
 pub mod recovery;
+pub mod survival;
 
 use std::path::Path;
 use std::time::Duration;
