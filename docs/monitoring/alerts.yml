@@ -199,8 +199,8 @@ groups:
     rules:
       - alert: MeridianRequestsFail
         expr: |
-          sum by (datacenter) (rate(meridian_requests_total{status=~"5..",operation!~"readyz|writez|Health"}[5m]))
-            / sum by (datacenter) (rate(meridian_requests_total{operation!~"readyz|writez|healthz|Health"}[5m]))
+          sum by (datacenter) (rate(meridian_requests_total{status=~"5..",operation!~"readyz|writez|stopz|Health"}[5m]))
+            / sum by (datacenter) (rate(meridian_requests_total{operation!~"readyz|writez|stopz|healthz|Health"}[5m]))
             > 0.01
         for: 5m
         labels: {severity: critical}

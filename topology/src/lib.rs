@@ -25,6 +25,7 @@ mod removal;
 mod repair;
 mod shape;
 mod shortage;
+mod stopping;
 mod survival;
 mod tree;
 mod twins;
@@ -59,6 +60,7 @@ pub use repair::{
 };
 pub use shape::{auto_code, check_fit, writes_without_any_node};
 pub use shortage::{Missing, Shortage, WantedFiles};
+pub use stopping::{SoleBytes, StopEffects, is_confirmed_down, stop_effects};
 pub use survival::Survival;
 pub use tree::{Datacenter, Node, Rack, Tree};
 pub use twins::{PlannedCopies, TwinNeed, choose_twin_disk, count_on_one_drive, plan_twin_step};

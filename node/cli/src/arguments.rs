@@ -197,6 +197,8 @@ pub enum Command {
     Plan(PlanArgs),
     /// Run the Kubernetes operator, which turns Bucket and AccessKey resources into buckets, keys and Secrets.
     Operator(OperatorArgs),
+    /// Run the updater of the Helm chart, which replaces each outdated pod when its node can be stopped.
+    Updater(operator::UpdaterArgs),
     /// Run the CSI driver, which gives Kubernetes virtual disks and buckets as volumes.
     Csi(CsiArgs),
     /// Attach disks and mount buckets on this host for the CSI driver or Cinder. Stopping it ends these volumes.
@@ -300,6 +302,17 @@ pub enum NodeCommand {
         /// The data directory, if it differs from the one in node.toml.
         #[arg(long, env = "MERIDIAN_DATA", value_name = "D")]
         data: Option<PathBuf>,
+    },
+    /// Say whether a node can be stopped now, for a restart or an upgrade. The exit code is 1 while its datacenter
+    /// needs it only because another node is down or behind, or a copy is missing. It needs no keys.
+    ///
+    /// If the datacenter can never spare the node, the exit code is 0, and the command says what will be interrupted.
+    CanStop {
+        /// The name of the node. Default: the node of --endpoint, or the only one in the ready file.
+        node: Option<String>,
+        /// Wait up to this long until it can be stopped, such as 10m.
+        #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
+        wait: Duration,
     },
     /// Stop placing new data on a node, and move its volumes and mirrors to other nodes.
     Drain {

@@ -163,8 +163,10 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Plan(args) => plan::plan(&args, cli.connection.json),
         #[cfg(feature = "operator")]
         Command::Operator(args) => consumers::operator::operator(&cli.connection, args).await,
+        #[cfg(feature = "operator")]
+        Command::Updater(args) => consumers::operator::updater(&cli.connection, args).await,
         #[cfg(not(feature = "operator"))]
-        Command::Operator(_) => {
+        Command::Operator(_) | Command::Updater(_) => {
             let advice = "this program was built without the operator: use that of `make build` or `make release`";
             Err(UsageError(advice.to_owned()).into())
         }

@@ -7,6 +7,7 @@
 
 mod inventory;
 mod losses;
+mod stopping;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,11 +50,17 @@ pub struct Nodes {
     local: Arc<Local>,
     peers: Arc<Peers>,
     reporter: Arc<Reporter>,
+    stop_facts: tokio::sync::Mutex<stopping::Gathering>,
 }
 
 impl Nodes {
     pub(crate) fn new(local: &Arc<Local>, peers: &Arc<Peers>, reporter: &Arc<Reporter>) -> Arc<Self> {
-        Arc::new(Self { local: Arc::clone(local), peers: Arc::clone(peers), reporter: Arc::clone(reporter) })
+        Arc::new(Self {
+            local: Arc::clone(local),
+            peers: Arc::clone(peers),
+            reporter: Arc::clone(reporter),
+            stop_facts: Default::default(),
+        })
     }
 
     /// Adds a node to the cluster map. The node may be started after that.

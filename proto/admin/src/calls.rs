@@ -21,9 +21,9 @@ use crate::{
     RepairListing, RepairRequest, ReplicationStatus, ResizeVdisk, RestoreReport, RestoreRequest, RestoreVdisk,
     Restored, RestoredPage, RetryRequest, Revived, RightsChanged, RuleReport, SealedReport, SecretsListing,
     SecretsStep, Signer, SnapshotLockRequest, SnapshotRequest, SnapshotSchedule, StartRequest, Status, StatusQuery,
-    TakenOver, Traffic, TrafficQuery, UserInfo, UserRequest, Vdisk, VdiskQuery, VdiskSnapshot, VerificationListing,
-    VerifyRequest, VolumeListing, VolumeSummary, WaitReport, WaitRequest, WindowRequest, WorkerListing, WritesReport,
-    WritesRequest,
+    StopVerdict, TakenOver, Traffic, TrafficQuery, UserInfo, UserRequest, Vdisk, VdiskQuery, VdiskSnapshot,
+    VerificationListing, VerifyRequest, VolumeListing, VolumeSummary, WaitReport, WaitRequest, WindowRequest,
+    WorkerListing, WritesReport, WritesRequest,
 };
 
 macro_rules! calls {
@@ -84,6 +84,8 @@ calls! {
     GET "datacenters/{datacenter}/nodes" nodes_in(datacenter) -> DatacenterNodes;
     /// Show the disks and workers of any node
     GET "datacenters/{datacenter}/nodes/{node}" show_node(datacenter, node) -> NodeDetails;
+    /// Say whether any node can be stopped now
+    GET "datacenters/{datacenter}/nodes/{node}/can-stop" can_stop_node(datacenter, node) -> StopVerdict;
     /// Drain a node of any datacenter, or use it again
     POST "datacenters/{datacenter}/drain-node" drain_node_in(datacenter) body DrainRequest -> NodeListing, 30 s;
     /// Remove a node of any datacenter

@@ -98,6 +98,18 @@ pub struct RemovedNode {
     pub no_longer_survives: Vec<String>,
 }
 
+/// Whether a node can be stopped now. It reserves nothing, so stop one node at a time. Field names are part of the API.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StopVerdict {
+    pub node: String,
+    /// True if `waits_for` is empty.
+    pub can_stop: bool,
+    /// Why a stop would now do harm that it will not do later.
+    pub waits_for: Vec<String>,
+    /// What fails while the node is stopped, however long one waits, because the datacenter can't spare it.
+    pub interrupts: Vec<String>,
+}
+
 /// One node of the queried datacenter. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeListing {

@@ -15,9 +15,10 @@ const CLIENTS: [&str; 7] = [
     " opentelemetry_otlp ",
 ];
 /// These use a client, and are no dependency or not its wrapper.
-const EXCEPTIONS: [&str; 9] = [
+const EXCEPTIONS: [&str; 10] = [
     "node/base/env/",                      // the sockets themselves
     "node/clients/s3/",                    // `HttpClient` itself
+    "node/clients/admin/",                 // not in a node
     "node/cli/",                           // not in a node
     "node/drivers/",                       // not in a node
     "proto/wire/",                         // other nodes

@@ -1,4 +1,4 @@
-//! The arguments of `meridian operator`.
+//! The arguments of `meridian operator` and `meridian updater`.
 
 use std::path::PathBuf;
 
@@ -19,4 +19,14 @@ pub struct OperatorArgs {
     /// The CA certificate for that address, which is written into each Secret.
     #[arg(long, value_name = "F")]
     pub s3_ca_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub struct UpdaterArgs {
+    /// The labels of the StatefulSets and their pods, such as app.kubernetes.io/instance=meridian.
+    #[arg(long, value_name = "LABELS")]
+    pub selector: String,
+    /// The REST address of a pod, with `{pod}` and `{datacenter}` for its name and that of its StatefulSet.
+    #[arg(long, value_name = "URL")]
+    pub address: String,
 }

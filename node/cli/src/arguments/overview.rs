@@ -69,6 +69,7 @@ const TASKS: [Task; 8] = [
         "Serve Kubernetes and OpenStack",
         &[
             ("operator", "Turn resources into buckets, keys and Secrets"),
+            ("updater", "Replace outdated pods when their nodes can be stopped"),
             ("csi", "Offer virtual disks and buckets as volumes"),
             ("agent", "Attach disks and mount buckets on this host"),
         ],

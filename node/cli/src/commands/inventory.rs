@@ -22,6 +22,9 @@ pub async fn node_command(connection: &ConnectionArgs, command: &NodeCommand) ->
             (vec![client.drain_node(&request).await?], false)
         }
         NodeCommand::Check { config, data } => return super::cluster::check_node(connection, config, data.as_deref()),
+        NodeCommand::CanStop { node, wait } => {
+            return super::stopping::can_stop(connection, node.as_deref(), *wait).await;
+        }
         NodeCommand::Add(args) => return membership::add(connection, args).await,
         NodeCommand::Remove(args) => return membership::remove(connection, args).await,
         NodeCommand::Replace(args) => return membership::replace(connection, args).await,

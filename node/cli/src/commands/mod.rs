@@ -27,6 +27,7 @@ mod screen;
 mod secrets;
 pub(crate) mod snapshots;
 pub(crate) mod sso;
+mod stopping;
 mod tls;
 mod usage;
 mod user;

@@ -8,6 +8,7 @@ pub mod departure;
 pub mod drill;
 mod lists;
 pub mod rotation;
+pub mod stopping;
 
 pub use client::{AdminClient, Retry};
 

@@ -7,6 +7,8 @@
 //! - Ownership is read from Meridian, and never from a field that a namespace can write.
 //! - A resource has its finalizer before anything is created for it.
 //! - No object is ever deleted.
+//!
+//! `updater` is a separate program with rights of its own, which replaces the pods of the nodes.
 
 mod admin;
 mod buckets;
@@ -14,8 +16,10 @@ mod controller;
 mod keys;
 mod policy;
 mod status;
+mod updater;
 
 pub use admin::ClusterName;
 pub use controller::run;
 pub use keys::SecretConfig;
 pub use status::Problem;
+pub use updater::Updater;

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::{Body, Bytes};
-use axum::extract::{MatchedPath, Request, State};
+use axum::extract::{MatchedPath, Query, Request, State};
 use axum::http::{Method, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
-use meridian_admin_api::Readiness;
+use meridian_admin_api::{Readiness, StopVerdict};
 use meridian_boxed::boxed;
 use meridian_env::net::TcpListener;
 use meridian_http_api::{Caller, S3Handler, refuse};
@@ -23,7 +23,7 @@ use meridian_http_listener::{
 use meridian_import::Imports;
 use meridian_maintenance::Maintenance;
 use meridian_object::Objects;
-use meridian_replication::Replication;
+use meridian_replication::{Nodes, Replication};
 use meridian_sigv4::Verifier;
 use meridian_workers::Workers;
 use serde_json::Value;
@@ -39,7 +39,7 @@ use crate::console::{self, ConsoleState, PublicAddresses, isolate, respond_to_s3
 use crate::failures::Outage;
 use crate::files;
 use crate::metrics::{NodeMetrics, RequestKind};
-use crate::openapi::{Description, Document, JSON, Routes};
+use crate::openapi::{BAD_REQUEST, Description, Document, JSON, NOT_FOUND, QueryResult, Routes};
 
 /// How long a connection may take to send the headers of a request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -97,6 +97,7 @@ pub struct RestConfig {
 
 #[derive(Clone)]
 struct OpenState {
+    nodes: Arc<Nodes>,
     view: Arc<dyn NodeView>,
     metrics: Arc<NodeMetrics>,
     /// The OpenAPI document, once it was asked for.
@@ -235,11 +236,17 @@ fn open_routes() -> Routes<OpenState> {
     let writes = Description::new("writez", "Whether the node serves, and has room for new objects")
         .response::<Readiness>(200, JSON, "It accepts them")
         .response::<Readiness>(503, JSON, "What is missing");
+    let stops = Description::new("stopz", "Whether the node can be stopped now")
+        .query::<String>("node", "The name of another node of this datacenter")
+        .response::<StopVerdict>(200, JSON, "It can")
+        .response::<StopVerdict>(503, JSON, "What to wait for")
+        .errors(&[BAD_REQUEST, NOT_FOUND]);
     let itself = Description::new("openapi", "This document").response::<Value>(200, JSON, "OpenAPI 3");
     Routes::new("node")
         .add(Method::GET, "/healthz", || async { "ok\n" }, text("healthz", "Whether the process responds", "ok"))
         .add(Method::GET, "/readyz", ready, readiness)
         .add(Method::GET, "/writez", writable, writes)
+        .add(Method::GET, "/stopz", stoppable, stops)
         .add(Method::GET, "/metrics", metrics, text("metrics", "The metrics of the node", "Prometheus text"))
         .add(Method::GET, "/openapi.json", openapi, itself)
 }
@@ -273,8 +280,12 @@ fn admin_state(config: &RestConfig) -> AdminState {
 
 fn router(config: &RestConfig, blobs: &BlobState, admin_state: AdminState) -> Router {
     let Apis { open: open_routes, admin, console, blob, files, document: _ } = Apis::new();
-    let open =
-        OpenState { view: Arc::clone(&config.view), metrics: Arc::clone(&config.metrics), document: Arc::default() };
+    let open = OpenState {
+        nodes: Arc::clone(&config.replication.nodes),
+        view: Arc::clone(&config.view),
+        metrics: Arc::clone(&config.metrics),
+        document: Arc::default(),
+    };
     let token = config.monitoring_token.clone().map(|token| (admin_state.clone(), token));
     let accounts = config.objects.accounts().clone();
     let router = open_routes
@@ -307,6 +318,23 @@ async fn writable(State(state): State<OpenState>) -> Response {
     (if accepts { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, Json(readiness)).into_response()
 }
 
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StopQuery {
+    node: Option<String>,
+}
+
+async fn stoppable(State(state): State<OpenState>, query: QueryResult<StopQuery>) -> Response {
+    let node = match query {
+        Ok(Query(StopQuery { node })) => node,
+        Err(unread) => return refuse(StatusCode::BAD_REQUEST, &unread.body_text()),
+    };
+    let Some(verdict) = state.nodes.stop_verdict(node.as_deref()).await else {
+        return refuse(StatusCode::NOT_FOUND, "this datacenter has no such node; see `meridian node list`");
+    };
+    (if verdict.can_stop { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, Json(verdict)).into_response()
+}
+
 async fn openapi(State(state): State<OpenState>) -> Response {
     let text = state.document.get_or_init(async || Apis::new().document.text().into()).await;
     ([(header::CONTENT_TYPE, JSON)], text.clone()).into_response()
@@ -326,6 +354,7 @@ async fn count(State(metrics): State<Arc<NodeMetrics>>, request: Request, next: 
         Some("/healthz") => "healthz",
         Some("/readyz") => "readyz",
         Some("/writez") => "writez",
+        Some("/stopz") => "stopz",
         Some("/metrics") => "metrics",
         Some("/admin/v1/status") => "status",
         Some("/admin/v1/workers") => "workers",

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use meridian_admin_api::RemovedNode;
 use meridian_control::{VolumeRecord, VolumeState};
-use meridian_topology::{FileCensus, FileHolder};
+use meridian_topology::{FileCensus, FileHolder, GroupName, GroupReport};
 use meridian_types::{NodeId, VolumeId, short_bytes};
 
 use crate::nodes::Nodes;
@@ -19,9 +19,12 @@ impl Nodes {
     /// Like `content`, with what would be lost if the node never returned.
     pub(super) async fn losses_with(&self, node: NodeId, name: &str) -> RemovedNode {
         let control = &self.local.control;
-        let census = self.reporter.reachable_files(FILES_WAIT).await;
+        let (groups, census) = self.groups_and_files().await;
         let mut content = self.content(node, name.to_owned());
-        content.stopped_groups = control.groups_without_majority(|other| other == node || !control.is_live(other));
+        let stopped = groups
+            .iter()
+            .filter(|it| it.voters.as_ref().is_none_or(|it| !it.has_quorum_without(|other| other == node)));
+        content.stopped_groups = stopped.flat_map(|group| listed_names(&group.name)).collect();
         content.unreadable_bytes = census.as_ref().map(|census| self.bytes_only_on(node, census));
         if control.is_lost(node) {
             return content;
@@ -32,11 +35,19 @@ impl Nodes {
                 vec![format!("the data of {name}, whose copies are unknown until all datacenters list their files")]
             }
         };
-        if !content.stopped_groups.is_empty() {
-            let count = content.stopped_groups.len();
-            content.losses.push(format!("the latest metadata of {count} groups that have no majority without {name}"));
+        // A leader has everything that its group has committed.
+        let unled: Vec<String> = groups.iter().filter(|it| it.voters.is_none()).map(|it| it.name.to_string()).collect();
+        if !unled.is_empty() {
+            content.losses.push(format!("the latest metadata of groups without a leader ({})", unled.join(", ")));
         }
         content
+    }
+
+    /// What the leaders of this datacenter's groups and the running nodes of all datacenters report now.
+    pub(super) async fn groups_and_files(&self) -> (Vec<GroupReport>, Option<FileCensus>) {
+        let control = &self.local.control;
+        let down = control.nodes().into_iter().map(|node| node.id).filter(|node| !control.is_live(*node)).collect();
+        tokio::join!(self.local.meta.group_voters(&down), self.reporter.reachable_files(FILES_WAIT))
     }
 
     fn bytes_only_on(&self, node: NodeId, census: &FileCensus) -> u64 {
@@ -81,5 +92,14 @@ impl Nodes {
             losses.push(format!("{mirrors} mirrors on {name} of datacenters that are unreachable or gone"));
         }
         losses
+    }
+}
+
+/// The names in `RemovedNode::stopped_groups`.
+fn listed_names(group: &GroupName) -> Vec<String> {
+    match group {
+        GroupName::Control => vec!["control".to_owned()],
+        GroupName::Catalog => vec!["catalog".to_owned()],
+        GroupName::Partitions(range) => range.clone().map(|number| format!("partition {number}")).collect(),
     }
 }

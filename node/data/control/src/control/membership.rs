@@ -271,16 +271,6 @@ impl Control {
         partition_replicas_count(members, self.survives_two(&registry))
     }
 
-    /// The groups in which the nodes that `is_gone` selects leave no majority: `control`, and `partition N`.
-    pub fn groups_without_majority(&self, is_gone: impl Fn(NodeId) -> bool) -> Vec<String> {
-        let Some(DatacenterMap { groups, .. }) = self.map() else { return Vec::new() };
-        let is_stuck = |voters: &[NodeId]| voters.iter().filter(|node| is_gone(**node)).count() * 2 >= voters.len();
-        let partitions = groups.partitions.iter().filter(|group| is_stuck(&group.replicas));
-        let partitions = partitions.flat_map(|group| group.partitions.clone());
-        let control = is_stuck(&groups.control).then(|| "control".to_owned());
-        control.into_iter().chain(partitions.map(|number| format!("partition {number}"))).collect()
-    }
-
     /// Whether a node is being added or replaced.
     pub fn are_members_changing(&self) -> bool {
         let registry = self.inner.proposing.registry();

@@ -3,7 +3,9 @@
 use axum::Json;
 use axum::extract::Path;
 use axum::http::StatusCode;
-use meridian_admin_api::{AddedNode, DrainRequest, NodeEntry, NodeListing, Removal, RemoveRequest, RemovedNode};
+use meridian_admin_api::{
+    AddedNode, DrainRequest, NodeEntry, NodeListing, Removal, RemoveRequest, RemovedNode, StopVerdict,
+};
 use meridian_replication::ReplicationError;
 
 use super::AdminState;
@@ -11,7 +13,7 @@ use super::handlers::{Refusal, Reply, Sent, routes};
 use super::relay::Relayed;
 
 routes! {
-    nodes drain_node drain_node_in remove_node remove_node_in add_node
+    nodes drain_node drain_node_in remove_node remove_node_in add_node can_stop_node
 }
 
 async fn nodes(state: AdminState) -> Json<Vec<NodeListing>> {
@@ -53,6 +55,15 @@ pub(super) async fn remove_node(state: AdminState, request: Sent<RemoveRequest>)
         Removal::Cancel if request.dry_run => return Err(Refusal::bad_request("a cancellation has no dry run")),
         Removal::Cancel => state.replication.nodes.keep_node(&request.node).await,
     })
+}
+
+async fn can_stop_node(state: AdminState, Path((datacenter, node)): Path<(String, String)>) -> Reply<StopVerdict> {
+    Relayed::CanStop(node).in_datacenter(&state, &datacenter).await
+}
+
+pub(super) async fn stop_verdict(state: &AdminState, node: &str) -> Reply<StopVerdict> {
+    let verdict = state.replication.nodes.stop_verdict(Some(node)).await;
+    verdict.map(Json).ok_or_else(|| Refusal::not_found(format!("there is no node {node:?}; see `meridian node list`")))
 }
 
 async fn add_node(state: AdminState, node: Sent<NodeEntry>) -> Reply<AddedNode> {

@@ -30,6 +30,7 @@ pub(crate) enum Relayed {
     Summary,
     Nodes,
     Node(String),
+    CanStop(String),
     Protection,
     Health,
     Jobs,
@@ -51,6 +52,7 @@ impl Relayed {
     fn deadline(&self) -> Duration {
         match self {
             Self::Health => HEALTH_DEADLINE,
+            Self::CanStop(_) => REPORT_DEADLINE,
             Self::OwnTraffic(_) | Self::OwnWorkers => NODE_DEADLINE,
             Self::Summary | Self::Nodes | Self::Node(_) | Self::Protection | Self::Jobs | Self::Traffic(_) => {
                 REPORT_DEADLINE

@@ -21,6 +21,7 @@ pub(crate) fn run(call: Relayed, state: AdminState) -> BoxFuture<'static, String
             Relayed::Summary => written(Ok(Json(overview::summary(&state).await))),
             Relayed::Nodes => written(Ok(Json(overview::nodes(&state).await))),
             Relayed::Node(name) => written(overview::node(&state, &name).await),
+            Relayed::CanStop(name) => written(nodes::stop_verdict(&state, &name).await),
             Relayed::Protection => written(protection::of_datacenter(&state).await),
             Relayed::Health => written(Ok(Json(status::of_site(&state).await))),
             Relayed::Jobs => written(jobs::of_datacenter(&state).await),
