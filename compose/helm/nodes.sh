@@ -5,7 +5,8 @@
 #
 #   nodes.sh secrets DIRECTORY [DATACENTER...]  create or update the Secrets of all nodes
 #   nodes.sh add DIRECTORY DATACENTER           add a node in a new pod
-#   nodes.sh replace DIRECTORY POD              after a pod has lost its disk, give it a new node with an empty disk
+#   nodes.sh replace DIRECTORY POD [--lost]     after a pod has lost its disk, give it a new node with empty disks;
+#                                               --lost accepts the loss of what only the old node had
 #   nodes.sh remove DIRECTORY DATACENTER        move the last pod's data to the other pods, then remove that pod
 #
 # The first node of a pod has the name of the pod. Names of removed nodes are never reused, so the later nodes of the
@@ -86,14 +87,23 @@ delete_claims() { # POD
     done
 }
 
-is_removed() {
+# Prints the entry of a node in `meridian node list --json`, without spaces.
+listed() {
     meridian node list --ready-file "$directory/ready.json" --json | tr -d ' \n' |
-        grep -oE '\{"[^{}]*"name":"[^"]*"[^{}]*' |
-        grep -F "\"name\":\"$1\"" | grep -qF '"state":"removed"'
+        grep -oE '\{"[^{}]*"name":"[^"]*"[^{}]*' | grep -F "\"name\":\"$1\""
+}
+
+is_removed() {
+    [[ $(listed "$1") = *'"state":"removed"'* ]]
 }
 
 [ $# -ge 2 ] || fail "usage: nodes.sh secrets|add|replace|remove DIRECTORY [DATACENTER|POD]"
 command=$1 directory=$(realpath "$2") subject=${3:-}
+accepted=()
+if [ "$command" = replace ] && [ $# -gt 3 ]; then
+    [ "${*:4}" = --lost ] || fail "usage: nodes.sh replace DIRECTORY POD [--lost]"
+    accepted=(--lost)
+fi
 [ -e "$directory/ready.json" ] || fail "$directory has no ready.json: name the directory that 'meridian init' wrote"
 [ "$command" = secrets ] || [ -n "$subject" ] ||
     fail "$command needs a third argument: a pod for 'replace', otherwise a datacenter"
@@ -136,12 +146,15 @@ case "$command" in
         applied=$(kubectl get secret "$pod" --ignore-not-found -o 'jsonpath={.data.node\.toml}' | base64 -d |
             sed -n 's/^name = "\(.*\)"$/\1/p' | grep -F "$pod" | head -1)
         if [ "$old" = "${applied:-$old}" ]; then
-            is_removed "$old" || meridian node remove "$old" --lost --ready-file "$directory/ready.json"
+            # Without --lost, `node replace` would let a running node leave, whose disks are deleted below.
+            [[ $(listed "$old") != *'"gossip":"live"'* ]] || fail "the node $old runs, or ran a moment ago"
             hosts=(--address "$(host_of "$pod" "$address")" --public-address "$(host_of "$pod" "$public_address")")
             meridian node replace "$old" "$(next_node "$pod")" --dir "$directory" --datacenter "${pod%-*}" \
-                "${hosts[@]}" >/dev/null
+                "${hosts[@]}" "${accepted[@]}" >/dev/null
             retire "$pod" "$old"
         fi
+        [[ $(listed "${applied:-$old}") != *'"state":"leaving"'* ]] ||
+            fail "the data of ${applied:-$old} is still moving to other nodes; repeat this when it is removed"
         # The volume claims are deleted together with the pod. The StatefulSet creates them again.
         apply_secret "$pod"
         delete_claims "$pod"

@@ -67,7 +67,7 @@ networkPolicy:
   # For S3. An empty list allows all.
   s3From: []
   # For the REST port, for example Prometheus. An empty list allows all if `service.rest` is set, and otherwise only
-  # the nodes and `kubectl port-forward`.
+  # the nodes, the updater and `kubectl port-forward`.
   restFrom: []
   # For the ports between datacenters, if `external` is enabled. An empty list allows all; these ports need a
   # certificate of the cluster.

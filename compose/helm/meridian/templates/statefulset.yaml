@@ -1,6 +1,17 @@
 {{- range $datacenter := .Values.datacenters }}
 {{- $context := dict "root" $ "datacenter" $datacenter }}
 {{- $hasFiles := or $.Values.files.secrets $.Values.files.configMaps }}
+{{- /* A server-side apply can't remove the `rollingUpdate` that Kubernetes has added to a StatefulSet of 0.1.0. */}}
+{{- $present := lookup "apps/v1" "StatefulSet" $.Release.Namespace $datacenter.name }}
+{{- if dig "spec" "updateStrategy" "rollingUpdate" false $present }}
+{{- range dig "metadata" "managedFields" list $present }}
+{{- if eq .operation "Apply" }}
+{{- $patch := `{"spec":{"updateStrategy":{"type":"OnDelete","rollingUpdate":null}}}` }}
+{{- $command := printf "kubectl -n %s patch statefulset %s -p '%s'" $.Release.Namespace $datacenter.name $patch }}
+{{- fail (printf "the chart now replaces pods by itself. First run this, which restarts nothing: %s" $command) }}
+{{- end }}
+{{- end }}
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -12,9 +23,12 @@ spec:
   serviceName: {{ $datacenter.name }}
   ordinals:
     start: 1
-  # Pods start in parallel, because nodes wait for each other at startup. An update still replaces one pod at a time and
-  # waits until it is ready.
+  # Pods start in parallel, because nodes wait for each other at startup. Kubernetes would then update a pod while one
+  # with a lower number is down, so the updater replaces the pods instead.
   podManagementPolicy: Parallel
+  updateStrategy:
+    type: OnDelete
+    rollingUpdate: null
   minReadySeconds: 5
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
@@ -30,8 +44,8 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # A node announces its shutdown for five seconds, and then hands its work over to other nodes.
-      terminationGracePeriodSeconds: 120
+      # This includes the hook below. A node then announces its shutdown for five seconds, and gives its work to others.
+      terminationGracePeriodSeconds: 180
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -128,6 +142,12 @@ spec:
             - {name: metadata, containerPort: 9002}
             - {name: data, containerPort: 9003}
             - {name: gossip, containerPort: 9004, protocol: UDP}
+          # The drain of a machine waits only until the other pods are ready, and their nodes may still be catching up.
+          # The pod ends after the hook, whatever its result.
+          lifecycle:
+            preStop:
+              exec:
+                command: [meridian, node, can-stop, --wait, 60s]
           # A starting node waits for the other nodes of its datacenter, and may read much of its disk before it opens
           # its ports. The startup probe allows an hour for that. The liveness probe begins once the node has been
           # ready.

@@ -1,8 +1,8 @@
 //! Replaces the outdated pods of the Helm chart one at a time, each when its node can be stopped
 //! (docs/design/operations.md). It keeps no state, so it can be interrupted anywhere.
 //!
-//! Invariant: a ready pod is replaced only while all pods of the release are ready, and only by an eviction. So it can't
-//! coincide with the drain of a machine.
+//! Invariant: a ready pod is replaced only while all pods of the release are ready, and only by an eviction. So it
+//! can't coincide with the drain of a machine.
 
 use std::time::Duration;
 
