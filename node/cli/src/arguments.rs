@@ -95,7 +95,7 @@ pub struct ConnectionArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run one node from a directory, which is set up at the first start.
+    /// Run one node from one or more directories, which are set up at the first start.
     ///
     /// Options are stored there, and hold until they are given anew. `node add` and `dc add` grow the node into a
     /// cluster.

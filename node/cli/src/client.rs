@@ -224,7 +224,7 @@ pub fn find_ready(named: Option<&Path>) -> Result<ReadyFile> {
 /// # Errors
 /// `UsageError` if no file is named, and none of the default files exists.
 pub fn ready_path(named: Option<&Path>) -> Result<PathBuf> {
-    let of_server = std::env::var_os("MERIDIAN_DATA").map(|data| Path::new(&data).join("ready.json"));
+    let of_server = server_directory().map(|data| data.join("ready.json"));
     first_ready_path(
         named,
         of_server.into_iter().chain([development_directory().join("ready.json"), PACKAGE_READY_FILE.into()]),
@@ -234,8 +234,14 @@ pub fn ready_path(named: Option<&Path>) -> Result<PathBuf> {
 /// The cluster directory for new nodes: `named`, or else that of the ready file, or else the current directory.
 pub fn cluster_directory(named: Option<&Path>, connection: &ConnectionArgs) -> PathBuf {
     let beside = connection.ready_file.as_deref().and_then(Path::parent);
-    let of_server = std::env::var_os("MERIDIAN_DATA").map(PathBuf::from).filter(|it| it.join("ready.json").exists());
+    let of_server = server_directory().filter(|it| it.join("ready.json").exists());
     named.or(beside).map(Path::to_owned).or(of_server).unwrap_or_else(|| PathBuf::from("."))
+}
+
+/// The directory in `MERIDIAN_DATA`. Of several, it is one that has the configuration.
+fn server_directory() -> Option<PathBuf> {
+    let all = crate::directories::expand(&[std::env::var_os("MERIDIAN_DATA")?.into()]).ok()?;
+    all.into_iter().min_by_key(|directory| std::fs::read(directory.join("ready.json")).is_err())
 }
 
 /// The default directory of `meridian dev`.

@@ -8,6 +8,7 @@ mod bench;
 mod client;
 mod commands;
 mod consumers;
+mod directories;
 mod manual;
 mod output;
 mod plan;

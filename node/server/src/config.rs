@@ -30,7 +30,7 @@ use crate::config::address::Address;
 use crate::identity::METADATA;
 
 pub use self::cluster::{ClusterSection, must_record_code};
-pub use self::disks::DeclaredDisk;
+pub use self::disks::{DeclaredDisk, ServerDisk, ServerDisks};
 
 pub use exposure::{AuditSection, Exposure, MonitoringSection, ProxiesSection, WebsiteSection};
 pub use metadata::MetadataSection;
@@ -428,6 +428,10 @@ pub struct NodeConfig {
     pub secrets: Secrets,
     /// Created before clients are served, unless they exist. `meridian server` sets them.
     pub buckets: Vec<BucketName>,
+    /// Set by `meridian server`.
+    pub server: Option<ServerDisks>,
+    /// Every change of a file in `data` goes through it. A starting node sets it, and may change `data`.
+    pub mirrors: std::sync::Arc<crate::data_files::Mirrors>,
 }
 
 impl NodeConfig {
@@ -595,6 +599,8 @@ impl NodeConfig {
             timing: file.timing,
             secrets,
             buckets: Vec::new(),
+            server: None,
+            mirrors: Default::default(),
         })
     }
 }

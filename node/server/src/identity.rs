@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use meridian_control::{RememberedBoot, Renewal};
 use meridian_replication::PeerReports;
@@ -22,6 +23,8 @@ use meridian_types::{
     decode_record, encode_record,
 };
 use serde::{Deserialize, Serialize};
+
+use crate::data_files::{self, IDENTITY, Mirrors};
 
 /// The directory of the metadata store.
 pub const METADATA: &str = "meta";
@@ -147,7 +150,9 @@ pub struct Identity {
     /// committed that decision yet.
     bootstraps_again: bool,
     was_unconfirmed: bool,
-    _lock: File,
+    mirrors: Arc<Mirrors>,
+    /// `None` on a disk that exists only in a simulation.
+    _lock: Option<File>,
 }
 
 impl Identity {
@@ -169,16 +174,19 @@ impl Identity {
             let path = path.to_owned();
             move |source| IdentityError::Io { step, path, source }
         };
-        let path = directory.join("identity");
-        if std::fs::read(&path).is_ok_and(|bytes| is_of_another_build(&bytes)) {
+        let path = directory.join(IDENTITY);
+        if data_files::read(&path).is_ok_and(|bytes| is_of_another_build(&bytes)) {
             return Err(IdentityError::OtherBuild { directory: directory.to_owned() });
         }
-        std::fs::create_dir_all(directory).map_err(io("create", directory))?;
-        let lock_path = directory.join("lock");
-        let lock = File::create(&lock_path).map_err(io("create", &lock_path))?;
-        lock.try_lock().map_err(|_| IdentityError::InUse { path: directory.to_owned() })?;
+        let mut lock = None;
+        if data_files::is_real(directory) {
+            std::fs::create_dir_all(directory).map_err(io("create", directory))?;
+            let lock_path = directory.join("lock");
+            let file = lock.insert(File::create(&lock_path).map_err(io("create", &lock_path))?);
+            file.try_lock().map_err(|_| IdentityError::InUse { path: directory.to_owned() })?;
+        }
 
-        let (boot_counter, renewal, unconfirmed, disk) = match std::fs::read(&path) {
+        let (boot_counter, renewal, unconfirmed, disk) = match data_files::read(&path) {
             Ok(bytes) => {
                 let (_, stored, found): (u32, Stored, Layout) = decode_record(RecordKind::NodeIdentity, &bytes)
                     .map_err(|source| IdentityError::Damaged { path: path.clone(), source })?;
@@ -196,21 +204,35 @@ impl Identity {
                     layout.nodes.clear();
                 }
                 // The identity file may survive while the metadata directory is lost. The disk then counts as unused.
-                let has_metadata = directory.join(METADATA).is_dir();
+                let metadata = directory.join(METADATA);
+                let has_metadata = metadata.is_dir() || meridian_store::store_exists(&metadata);
                 let disk = if has_metadata { DiskState::Intact } else { DiskState::Unused };
                 (stored.boot_counter + 1, stored.renewal, stored.unconfirmed.filter(|_| has_metadata), disk)
             }
             Err(error) if error.kind() == ErrorKind::NotFound => (1, None, None, DiskState::Unused),
             Err(error) => return Err(io("read", &path)(error)),
         };
-        let bootstraps_again = renewal.is_some() && directory.join(BOOTSTRAPS_AGAIN).exists();
+        let bootstraps_again = renewal.is_some() && data_files::exists(&directory.join(BOOTSTRAPS_AGAIN));
         let stored = Stored { cluster, datacenter, node, boot_counter, renewal, unconfirmed };
-        let identity =
-            Self { path, stored, layout, disk, bootstraps_again, was_unconfirmed: unconfirmed.is_some(), _lock: lock };
+        let identity = Self {
+            path,
+            stored,
+            layout,
+            disk,
+            bootstraps_again,
+            was_unconfirmed: unconfirmed.is_some(),
+            mirrors: Arc::default(),
+            _lock: lock,
+        };
         if disk == DiskState::Intact {
             identity.write()?;
         }
         Ok(identity)
+    }
+
+    /// Lets later changes reach the other copy of the data directory too.
+    pub(crate) fn with_mirrors(self, mirrors: &Arc<Mirrors>) -> Self {
+        Self { mirrors: Arc::clone(mirrors), ..self }
     }
 
     pub fn disk(&self) -> DiskState {
@@ -340,7 +362,7 @@ impl Identity {
         tracing::error!(%incarnation, "all disks of this datacenter are empty, but other datacenters remember it: \
             this datacenter is bootstrapped again, and recovers its data from the others");
         let marker = self.path.with_file_name(BOOTSTRAPS_AGAIN);
-        self.written("write", &marker, crate::private_files::write_atomically(&marker, b""))?;
+        self.written("write", &marker, self.mirrors.write(&marker, b""))?;
         self.bootstraps_again = true;
         self.stored.boot_counter = self.stored.boot_counter.max(remembered.boot_counter + 1);
         self.stored.renewal = Some(incarnation);
@@ -397,14 +419,14 @@ impl Identity {
         self.write()?;
         if std::mem::take(&mut self.bootstraps_again) {
             let marker = self.path.with_file_name(BOOTSTRAPS_AGAIN);
-            self.written("delete", &marker, std::fs::remove_file(&marker).map_err(anyhow::Error::from))?;
+            self.written("delete", &marker, self.mirrors.remove(&marker))?;
         }
         Ok(())
     }
 
     fn write(&self) -> Result<(), IdentityError> {
         let bytes = encode_record(RecordKind::NodeIdentity, &(FORMAT_NUMBER, &self.stored, &self.layout));
-        self.written("write", &self.path, crate::private_files::write_atomically(&self.path, &bytes))
+        self.written("write", &self.path, self.mirrors.write(&self.path, &bytes))
     }
 
     fn written(&self, step: &'static str, path: &Path, outcome: anyhow::Result<()>) -> Result<(), IdentityError> {
@@ -414,6 +436,13 @@ impl Identity {
             IdentityError::Io { step, path: path.to_owned(), source }
         })
     }
+}
+
+/// The number of starts that a data directory has recorded. `None` if its identity can't be read.
+pub(crate) fn boot_counter_in(directory: &Path) -> Option<u64> {
+    let bytes = data_files::read(&directory.join(IDENTITY)).ok()?;
+    let (_, stored): (u32, Stored) = decode_front(RecordKind::NodeIdentity, &bytes).ok()?;
+    Some(stored.boot_counter)
 }
 
 /// Whether an identity file is intact, but does not begin with this build's `FORMAT_NUMBER`.

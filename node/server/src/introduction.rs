@@ -17,7 +17,7 @@ use meridian_types::{ClusterId, DatacenterId, NodeId, RecordKind, Timestamp, dec
 use meridian_wire::introduction::IntroduceRequest;
 use meridian_wire::{Peer, fields};
 
-use crate::private_files::write_atomically;
+use crate::data_files::{self, Mirrors};
 
 pub(crate) const KNOWN_CLUSTER: &str = "known-cluster";
 
@@ -77,13 +77,13 @@ impl KnownCluster {
         encode_record(RecordKind::KnownCluster, &(rows, maps))
     }
 
-    pub(crate) fn store(&self, data: &Path, own: DatacenterId) -> Result<()> {
-        write_atomically(&data.join(KNOWN_CLUSTER), &self.encode(own))
+    pub(crate) fn store(&self, mirrors: &Mirrors, data: &Path, own: DatacenterId) -> Result<()> {
+        mirrors.write(&data.join(KNOWN_CLUSTER), &self.encode(own))
     }
 
     /// Empty if the file is missing or damaged.
     pub(crate) fn load(data: &Path) -> Self {
-        let Ok(bytes) = std::fs::read(data.join(KNOWN_CLUSTER)) else { return Self::default() };
+        let Ok(bytes) = data_files::read(&data.join(KNOWN_CLUSTER)) else { return Self::default() };
         let lists = decode_record::<(Vec<Vec<u8>>, Vec<Vec<u8>>)>(RecordKind::KnownCluster, &bytes);
         let known = lists.map_err(anyhow::Error::from).and_then(|(rows, maps)| Self::decode(&rows, &maps));
         known.unwrap_or_else(|error| {
@@ -111,7 +111,9 @@ mod tests {
             groups: groups.clone(),
         };
         let data = tempfile::tempdir().unwrap();
-        KnownCluster { rows: Vec::new(), maps: vec![map(1), map(2)] }.store(data.path(), own).unwrap();
+        KnownCluster { rows: Vec::new(), maps: vec![map(1), map(2)] }
+            .store(&Mirrors::default(), data.path(), own)
+            .unwrap();
         assert_eq!(KnownCluster::load(data.path()).maps, [map(2)]);
         std::fs::write(data.path().join(KNOWN_CLUSTER), [210, 1, 0, 0, 0, 0, 0, 0]).unwrap();
         assert_eq!(KnownCluster::load(data.path()), KnownCluster::default());

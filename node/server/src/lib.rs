@@ -4,6 +4,7 @@
 mod client_ports;
 mod cluster_map;
 pub mod config;
+mod data_files;
 mod feature_level;
 mod figures;
 mod free_space;
@@ -11,9 +12,11 @@ pub mod identity;
 pub mod introduction;
 mod lifetime;
 mod links;
+mod metadata_copies;
 pub mod node;
 pub mod private_files;
 pub mod secrets;
+mod server_files;
 pub mod setup;
 pub mod version;
 

@@ -25,7 +25,9 @@ mod preflight;
 mod recovery;
 mod replication;
 mod salvage;
+mod second_copy;
 mod second_store;
+mod server_disks;
 mod storage;
 mod traces;
 mod view;
@@ -53,9 +55,10 @@ use parking_lot::Mutex;
 
 use crate::client_ports::ClientPorts;
 use crate::config::{LimitsSection, NodeConfig};
-use crate::identity::{Identity, Layout};
+use crate::identity::{Identity, IdentityError, Layout};
+use crate::metadata_copies::MetadataCopies;
 use crate::node::consensus::Consensus;
-use crate::node::storage::Storage;
+use crate::node::storage::{Storage, first_copy_failed};
 use crate::node::view::View;
 use crate::node::workers::NodeWorkers;
 use crate::{free_space, private_files};
@@ -108,16 +111,21 @@ impl RunningNode {
     }
 
     async fn start_subsystems(config: NodeConfig, memory: ProcessMemory, recovery: recovery::Signal) -> Result<Self> {
-        let config = second_store::prepare(config).await?;
+        let mut config = second_store::prepare(config).await?;
         let as_configured = config.clone();
         let ports = ClientPorts::open(&config)?;
         let (datacenter, node) = (config.datacenter.id, config.member.id);
-        let identity = Identity::take(&config.data, config.cluster, datacenter, node, layout(&config))?;
+        let copies = MetadataCopies::find(&mut config)?;
+        let identity = match Identity::take(&config.data, config.cluster, datacenter, node, layout(&config)) {
+            Err(error @ IdentityError::Io { .. }) => return Err(first_copy_failed(&copies, error.into())),
+            taken => taken?.with_mirrors(&config.mirrors),
+        };
+        copies.begin().map_err(|error| first_copy_failed(&copies, error.into()))?;
 
         private_files::tighten_data(&config.data);
         let mut recovered = None;
         if recovery::is_stopped(&config.data) {
-            let storage = recovered.insert(Storage::open(&config, memory.clone()).await?);
+            let storage = recovered.insert(Storage::open(&config, &copies, memory.clone()).await?);
             recovery::serve_stopped(&config, storage, identity.disk()).await?;
         }
         let (for_nodes, for_clients) = listeners::bind(&config).await?;
@@ -126,7 +134,7 @@ impl RunningNode {
 
         let storage = match recovered {
             Some(storage) => storage,
-            None => Storage::open(&config, memory).await?,
+            None => Storage::open(&config, &copies, memory.clone()).await?,
         };
         free_space::watch(serving, &storage.room);
         serving.spawn(damaged_store::Verifier::new(storage.store.clone()));
@@ -136,6 +144,12 @@ impl RunningNode {
         workers::announce(serving, &consensus.gossip);
         let identity = Arc::clone(&parts.identity);
         let (replication, maintenance) = parts.start(&storage, &consensus, recovery.clone(), &workers)?;
+        let store_memory = SharedMemory::clone(&memory.store);
+        second_copy::start(serving, node, &storage, &consensus, store_memory, recovery.clone()).await;
+        if let Some(server) = config.server.clone() {
+            let disks = Arc::clone(&maintenance.disks);
+            server_disks::start(serving, server, &storage.volumes, &copies.configured, disks, recovery.clone()).await;
+        }
         serving.spawn(consensus.map_changes(Arc::clone(&identity), replication.clone()));
         let introducer = consensus.introducer.clone();
         serving.spawn(introductions::SilentNodes { introducer, replication: replication.clone(), round: 0 });
@@ -205,6 +219,11 @@ impl RunningNode {
             None => self.storage.store.damage().is_some(),
             Some(_) => is_retry_due && self.has_siblings(),
         }
+    }
+
+    /// The paths of the node's disks.
+    pub fn disk_paths(&self) -> Vec<std::path::PathBuf> {
+        self.storage.copies.disk_paths()
     }
 
     /// Whether the datacenter has other nodes.

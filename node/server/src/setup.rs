@@ -14,6 +14,7 @@
 //! Invariants: nothing that exists is overwritten; every file and directory is accessible only to its owner.
 
 pub mod client_tls;
+mod directories;
 pub mod new_datacenter;
 pub mod new_node;
 mod returning;

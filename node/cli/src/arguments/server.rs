@@ -9,9 +9,10 @@ use meridian_types::BucketName;
 
 #[derive(Debug, Clone, Args)]
 pub struct ServerArgs {
-    /// The directory of the configuration and the data. At the first start, it must be missing or empty.
-    #[arg(env = "MERIDIAN_DATA")]
-    pub dir: PathBuf,
+    /// The directories of the configuration and the data, one for each drive. With several, the store survives the loss
+    /// of any one. /data{1...4} stands for four, and MINIO_VOLUMES works too. A new one must be missing or empty.
+    #[arg(env = "MERIDIAN_DATA", value_name = "DIR")]
+    pub directories: Vec<PathBuf>,
     /// Where S3 is served, as HOST:PORT, HOST or :PORT. Default: port 9000 on all interfaces.
     #[arg(long, env = "MERIDIAN_ADDRESS")]
     pub address: Option<PartialAddress>,

@@ -5,7 +5,7 @@
 
 mod rules;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use meridian_server::UsageError;
@@ -14,12 +14,15 @@ use meridian_types::BucketName;
 
 use self::rules::Verdict;
 use crate::arguments::server::ServerArgs;
+use crate::directories::expand;
 
 const PREFIX: &str = "MINIO_";
 /// The variables for the access key and the secret key, the older pair last.
 const KEYS: [[&str; 2]; 2] = [["MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD"], ["MINIO_ACCESS_KEY", "MINIO_SECRET_KEY"]];
 const BUCKETS: &str = "MINIO_DEFAULT_BUCKETS";
 const DOMAIN: &str = "MINIO_DOMAIN";
+/// The variables for the directories. MinIO obeys the first that is set.
+const VOLUMES: [&str; 3] = ["MINIO_ARGS", "MINIO_VOLUMES", "MINIO_ENDPOINTS"];
 /// Names a file with further variables.
 const ENV_FILE: &str = "MINIO_CONFIG_ENV_FILE";
 
@@ -46,7 +49,7 @@ impl MinioEnvironment {
     pub fn check(&self, args: &ServerArgs) -> Result<Vec<&str>, UsageError> {
         let mut unused = Vec::new();
         let mut refused = Vec::new();
-        for (name, value) in self.0.iter().filter(|(name, _)| !is_obeyed(name)) {
+        for (name, value) in self.0.iter().filter(|(name, _)| !is_obeyed(name) && !self.names_directories(name, args)) {
             match rules::judge(name, value, &self.0, args) {
                 Verdict::Harmless => unused.push(name.as_str()),
                 Verdict::Refused { advice } => refused.push(format!("\n  {name}: {advice}")),
@@ -60,6 +63,27 @@ impl MinioEnvironment {
              them, or set them to an empty value.{}",
             refused.concat()
         )))
+    }
+
+    /// The directories of the server. MinIO's variable replaces `MERIDIAN_DATA`, which the image sets, unless a store
+    /// is there. Beside other directories, `check` refuses it.
+    pub fn directories(&self, args: &ServerArgs) -> Result<Vec<PathBuf>, UsageError> {
+        let own = expand(&args.directories)?;
+        let is_default =
+            std::env::var_os("MERIDIAN_DATA").is_some_and(|data| args.directories == [PathBuf::from(data)]);
+        let is_unused = own.iter().all(|directory| is_default && !directory.join("ready.json").exists());
+        let Some(value) = VOLUMES.iter().find_map(|name| self.0.get(*name)) else { return Ok(own) };
+        let of_minio = listed(value);
+        let has_own =
+            of_minio.as_ref().is_ok_and(|it| is_default && own.iter().all(|directory| it.contains(directory)));
+        if is_unused || has_own { of_minio } else { Ok(own) }
+    }
+
+    /// Whether this variable names the directories that the server uses.
+    fn names_directories(&self, name: &str, args: &ServerArgs) -> bool {
+        let sorted = |directories: Result<Vec<PathBuf>, UsageError>| directories.ok().map(BTreeSet::from_iter);
+        let value = self.0.get(name).filter(|_| VOLUMES.contains(&name));
+        value.and_then(|value| sorted(listed(value))).is_some_and(|named| Some(named) == sorted(self.directories(args)))
     }
 
     /// The access key and the secret key of the administrator.
@@ -113,6 +137,11 @@ impl MinioEnvironment {
             Some(file) => Ok(Some(read_file(&of_file, Path::new("/run/secrets").join(file))?.trim().to_owned())),
         }
     }
+}
+
+/// Spaces separate the directories in a variable.
+fn listed(value: &str) -> Result<Vec<PathBuf>, UsageError> {
+    expand(&value.split_whitespace().map(PathBuf::from).collect::<Vec<_>>())
 }
 
 fn is_obeyed(name: &str) -> bool {

@@ -1,13 +1,14 @@
 //! Restarts the program within the same process, after a full disk has stopped a part of a node, to repair a damaged
-//! metadata store, or for a recovery.
+//! metadata store, to use the other copy of the metadata, or for a recovery.
 //!
 //! RocksDB, raft and the node's clock (which saves its state in a file) can't continue after a write has failed because
 //! the disk was full. Reopening them would require dropping everything that refers to them. `exec` is simpler: it ends
 //! every thread and closes every file at once. The process id, arguments and environment stay the same, so a supervisor
 //! notices nothing (docs/design/nodes.md).
 //!
-//! Invariants: no other disk error than these causes a restart, because after any other disk error the disk must
-//! be checked first (failed-sync-is-final). A restart happens only when there is free space again. Two restarts are at
+//! Invariants: after any other disk error, the node restarts only from another copy of its metadata, because the disk
+//! must be checked first (failed-sync-is-final).
+//! A restart happens only when there is free space again. Two restarts are at
 //! least `INTERVAL_MIN` apart. A signal to stop ends the process even during a restart.
 
 use std::ffi::OsString;
@@ -37,6 +38,14 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(600);
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit for stopping the remaining parts of a node before a restart.
 const STOP_MAX: Duration = Duration::from_secs(15);
+
+/// Passes the paths of the disks to the next program. The directory that names them may be the one that was lost.
+const EARLIER_DISKS: &str = "MERIDIAN_EARLIER_DISKS";
+
+/// The disks that the nodes of this process had before it started again.
+pub fn earlier_disks() -> Vec<PathBuf> {
+    std::env::var_os(EARLIER_DISKS).map(|paths| std::env::split_paths(&paths).collect()).unwrap_or_default()
+}
 
 #[derive(Debug, thiserror::Error)]
 #[error("the metadata store is damaged; the next start repairs it")]
@@ -138,6 +147,9 @@ impl Restart {
 /// When the program can't be started.
 pub async fn again(nodes: Vec<RunningNode>, stop: &mut StopSignals) -> Result<ExitCode> {
     tracing::warn!("starting again in place");
+    let disks: std::collections::BTreeSet<PathBuf> =
+        nodes.iter().flat_map(RunningNode::disk_paths).chain(earlier_disks()).collect();
+    let disks = std::env::join_paths(disks).ok().filter(|paths| !paths.is_empty()).map(|paths| (EARLIER_DISKS, paths));
     let stopped = futures::future::join_all(nodes.into_iter().map(RunningNode::stop));
     if tokio::time::timeout(STOP_MAX, stopped).await.is_err() {
         tracing::warn!("a part of the node did not stop in time; the restart will recover as after a crash");
@@ -153,7 +165,7 @@ pub async fn again(nodes: Vec<RunningNode>, stop: &mut StopSignals) -> Result<Ex
     }
     let mut failed = None;
     for program in programs.into_iter().flatten().filter(|program| program.exists()) {
-        failed = Some(Command::new(program).arg0(&name).args(&arguments).exec());
+        failed = Some(Command::new(program).arg0(&name).args(&arguments).envs(disks.clone()).exec());
     }
     let failed = failed.unwrap_or_else(|| std::io::ErrorKind::NotFound.into());
     Err(anyhow::Error::from(failed).context("the program can't start itself again; start the node"))

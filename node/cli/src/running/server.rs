@@ -1,10 +1,11 @@
-//! `meridian server`: runs one node from a directory, with settings from options and the environment.
+//! `meridian server`: runs one node from its directories, with settings from options and the environment.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::Result;
+use meridian_env::{Drives, local_disk};
 use meridian_server::setup::single_node::{ServerDirectory, ServerOptions, ServerTls};
 
 use super::Notice;
@@ -25,9 +26,13 @@ pub async fn server(args: &ServerArgs, connection: &ConnectionArgs) -> Result<Ex
     if !unused.is_empty() {
         remark(format!("warning: these variables have no effect: {}; see `meridian server --help`", unused.join(", ")));
     }
-    let directory = ServerDirectory::open(&args.dir, &options)?;
+    let directories = minio.directories(args)?;
+    let directory = ServerDirectory::open_all(&directories, &super::restart::earlier_disks(), &options)?;
+    let root = &directory.config.server.as_ref().map_or(&directories[0], |server| &server.root).clone();
+    // A path is printed as it was given.
+    let root = directories.iter().find(|it| std::path::absolute(it).is_ok_and(|it| it == *root)).unwrap_or(root);
     if directory.awaits_cluster {
-        return learn_cluster(directory, &args.dir, stop).await;
+        return learn_cluster(directory, root, stop).await;
     }
     let mut config = directory.config.clone();
     config.buckets = buckets;
@@ -41,7 +46,7 @@ pub async fn server(args: &ServerArgs, connection: &ConnectionArgs) -> Result<Ex
             false => say(format!(
                 "Ready after {:.1} s.\n\n{}",
                 started.elapsed().as_secs_f64(),
-                welcome(&directory, &args.dir, shows_keys)
+                welcome(&directory, root, &directories, shows_keys)
             )),
         };
         if let Err(error) = printed {
@@ -92,7 +97,7 @@ fn public_url(directory: &ServerDirectory) -> Option<String> {
     (!url.ends_with(&format!("://{}", member.s3.reachable()))).then(|| url.clone())
 }
 
-fn welcome(directory: &ServerDirectory, path: &Path, shows_keys: bool) -> String {
+fn welcome(directory: &ServerDirectory, path: &Path, directories: &[PathBuf], shows_keys: bool) -> String {
     let (ready, member) = (&directory.ready, &directory.config.member);
     let (node, ready_file) = (&ready.datacenters[0].nodes[0], path.join("ready.json"));
     let reach = |address: std::net::SocketAddr| if address.ip().is_unspecified() { " (on all interfaces)" } else { "" };
@@ -111,9 +116,20 @@ fn welcome(directory: &ServerDirectory, path: &Path, shows_keys: bool) -> String
         ready_file.display()
     ));
     if directory.is_alone() {
-        lines.push(
-            "One node keeps one copy of each object. `meridian node add` and `meridian dc add` grow it.".to_owned(),
-        );
+        lines.push(format!("{}`meridian node add` and `meridian dc add` grow the store.", protection(directories)));
     }
     lines.join("\n")
+}
+
+/// What the directories of a single node survive.
+fn protection(directories: &[PathBuf]) -> &'static str {
+    let drives: Vec<Drives> = directories.iter().map(|directory| local_disk().drives(directory)).collect();
+    let domains = Drives::domains(&drives.iter().collect::<Vec<_>>());
+    match domains.len() {
+        1 => "The store is on one node, and needs two drives to survive the loss of one.\n",
+        _ if domains.iter().all(|domain| *domain == 0) => {
+            "Notice: all directories are on one drive, whose loss takes everything. Give each a drive of its own.\n"
+        }
+        _ => "The node keeps everything on two drives.\n",
+    }
 }

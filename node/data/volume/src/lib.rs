@@ -38,7 +38,9 @@ pub use segment_file::SegmentDraft;
 pub use set::VolumeSet;
 pub use set::check::{CheckedPart, VolumeCheck};
 pub use set::data_disks::DataDisks;
-pub use set::data_disks::{DISKS_MAX, DiskSetup, DiskStatus};
+pub use set::data_disks::{
+    DISKS_MAX, DiskSetup, DiskStatus, FIRST_RELEASE_PROBE, MetadataSetup, REPLACED_ENDING, probe_file,
+};
 pub use set::delete_sets::DeleteCount;
 pub use set::live_needles::NeedleSum;
 pub use set::moving::DiskMove;

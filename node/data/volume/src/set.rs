@@ -121,7 +121,7 @@ impl VolumeSet {
     ) -> Result<Arc<Self>, VolumeError> {
         let new_handle = Box::new(move || Arc::clone(&disk));
         Self::open_disks(
-            DiskSetup { directory: directory.to_owned(), owner: String::new(), new_handle },
+            DiskSetup { directory: directory.to_owned(), owner: String::new(), new_handle, metadata: None },
             clock,
             options,
         )
@@ -141,7 +141,7 @@ impl VolumeSet {
             shared: Weak::clone(shared),
             table,
             segments: RwLock::default(),
-            stubs: DataDisk::new(STUBS, setup.data().join("stubs"), (setup.new_handle)()),
+            stubs: DataDisk::new(STUBS, setup.metadata().join("stubs"), setup.metadata_handle()),
             setup,
             storing: Mutex::default(),
             commanding: Mutex::default(),

@@ -33,6 +33,7 @@ kinds! {
     CertificateExpires "certificate-expires" Warning "a-service-outside-fails",
     GroupUnavailable "group-unavailable" Error "most-nodes-of-a-datacenter-are-lost",
     MetadataReplicasMissing "metadata-replicas-missing" Warning "protection-is-missing",
+    MetadataCopyMissing "metadata-copy-missing" Warning "protection-is-missing",
     MetadataDamaged "metadata-damaged" Error "the-metadata-of-a-node-is-damaged",
     MetadataDiskFull "metadata-disk-full" Warning "a-disk-is-full",
     DiskFailed "disk-failed" Error "a-disk-reports-errors",

@@ -55,6 +55,8 @@ pub enum AuditTarget {
 
 pub struct AuditConfig {
     pub directory: PathBuf,
+    /// The handle for `directory`.
+    pub disk: Arc<dyn FileSystem>,
     pub target: AuditTarget,
     pub datacenter: String,
     pub node: String,
@@ -182,7 +184,7 @@ impl Audit {
     /// # Errors
     /// The directory, or the CA certificates of the webhook, can't be read.
     pub fn open(config: AuditConfig) -> Result<Arc<Self>, AuditError> {
-        let (disk, directory, mut ready) = (local_disk(), &config.directory, BTreeSet::<u64>::new());
+        let (disk, directory, mut ready) = (Arc::clone(&config.disk), &config.directory, BTreeSet::<u64>::new());
         disk.create_directory(directory).map_err(disk_error)?;
         directory.parent().map_or(Ok(()), |parent| disk.sync_directory(parent)).map_err(disk_error)?;
         for name in disk.list(directory).map_err(disk_error)? {

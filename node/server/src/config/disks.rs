@@ -14,6 +14,24 @@ pub struct DeclaredDisk {
     pub disk_type: Option<String>,
 }
 
+/// The directories of `meridian server`, with absolute paths.
+#[derive(Debug, Clone)]
+pub struct ServerDisks {
+    /// The one whose configuration the node has read.
+    pub root: PathBuf,
+    /// The one that has the data directory, or had it.
+    pub first: PathBuf,
+    /// Those that the node has to use as disks, besides a data directory that works.
+    pub disks: Vec<ServerDisk>,
+}
+
+#[derive(Debug, Clone)]
+pub struct ServerDisk {
+    pub path: PathBuf,
+    /// The disk is the data directory below `path`.
+    pub is_data_directory: bool,
+}
+
 impl DeclaredDisk {
     pub(super) fn resolved(&self, base: &Path, node: &str) -> Self {
         let path = base.join(self.path.replace("{node}", node));

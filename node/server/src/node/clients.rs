@@ -79,11 +79,15 @@ pub(super) async fn serve(
     meridian_backup::start(&objects, serving);
     if let Some(target) = config.exposure.audit.clone() {
         let (datacenter, node) = (config.datacenter.name.to_string(), config.member.name.to_string());
-        let audit = Audit::open(AuditConfig { directory: config.data.join("audit"), target, datacenter, node })?;
+        let disk = config.mirrors.disk(local_disk());
+        let audit = Audit::open(AuditConfig { directory: config.data.join("audit"), disk, target, datacenter, node })?;
         ports.audit.insert(audit).start_worker(serving);
     }
 
-    create_buckets(&objects, &config.buckets).await?;
+    match replication.full_copy.is_complete() {
+        true => create_buckets(&objects, &config.buckets).await?,
+        false => drop(serving.spawn(LateBuckets { objects: objects.clone(), names: config.buckets.clone() })),
+    }
 
     let metrics = Arc::new(NodeMetrics::new());
     let users = Arc::new(Users::new(consensus.secrets.keeper().clone(), objects.clone()));
@@ -174,6 +178,23 @@ pub(super) async fn serve(
     };
     serving.run_to_end("REST port", |_| meridian_rest::serve(rest, listeners.rest));
     Ok(view)
+}
+
+/// Creates the buckets of a datacenter that is being rebuilt. That fails until its catalog is back.
+struct LateBuckets {
+    objects: Objects,
+    names: Vec<BucketName>,
+}
+
+impl meridian_workers::Worker for LateBuckets {
+    fn name(&self) -> String {
+        "create the buckets of the start".to_owned()
+    }
+
+    async fn step(&mut self) -> Result<meridian_workers::Next, meridian_workers::WorkError> {
+        create_buckets(&self.objects, &self.names).await.map_err(|error| format!("{error:#}"))?;
+        Ok(meridian_workers::Next::Done)
+    }
 }
 
 /// Creates the missing buckets for the administrator. Clients that have connected wait meanwhile, so none misses one.

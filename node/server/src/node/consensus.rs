@@ -90,6 +90,7 @@ impl Consensus {
         let Storage { clock, store, volumes, .. } = storage;
         let own_name = server_name(&config.member.name, &config.datacenter.name);
         let certificate = NodeCertificate::load(&config.tls, &config.data, own_name).map_err(unusable_identity)?;
+        let certificate = certificate.with_mirrors(&config.mirrors);
         let tls = certificate.identity().clone();
         let timings = LinkTimings::default();
         let as_configured = Arc::new(config.clone());

@@ -46,8 +46,11 @@ fn present(view: &View) -> Findings {
     let mut found = Findings::new();
     found.extend((!ready).then(|| (CheckKind::NodeNotReady, format!("NOT READY: {}", missing.join("; ")))));
     found.extend(full.map(|reason| (CheckKind::WritesRefused, reason)));
-    let second_stores = super::second_store::findings(&view.config.data);
+    let second_stores = super::second_store::findings(&view.storage.copies.configured);
     found.extend(second_stores.into_iter().map(|text| (CheckKind::SecondStore, text)));
+    let one_copy = view.storage.copies.problem(&view.storage.volumes, view.control.nodes().len() > 1);
+    let text = |problem| format!("the loss of one disk may take its metadata: {problem}");
+    found.extend(one_copy.map(|problem| (CheckKind::MetadataCopyMissing, text(problem))));
     if let Some((free, size)) = metadata_disk(&view.config.data)
         && free < (size / 50).max(METADATA_FREE_BYTES_MIN.min(size / 10))
     {
@@ -55,6 +58,11 @@ fn present(view: &View) -> Findings {
         found.push((CheckKind::MetadataDiskFull, text));
     }
     found
+}
+
+pub(super) fn failing_requests(view: &View) -> Findings {
+    let problem = view.figures.metrics().failures.problem(Instant::now());
+    Findings::from_iter(problem.map(|text| (CheckKind::RequestsFail, text)))
 }
 
 pub(super) fn announce(gossip: &ChitchatMembership, key: &str, found: &Findings) -> Result<(), WorkError> {
@@ -87,8 +95,11 @@ pub(super) fn of_all_nodes(view: &View) -> Vec<Check> {
             let is_announced = found.iter().any(|(kind, _)| *kind == CheckKind::NodeNotReady);
             found.retain(|(kind, _)| *kind == CheckKind::DiskFillsUp);
             found.extend(present(view).into_iter().filter(|it| is_announced || it.0 != CheckKind::NodeNotReady));
+            found.extend(failing_requests(view));
+        } else {
+            found.extend(announced(OF_REQUESTS));
         }
-        for (kind, text) in found.into_iter().chain(announced(OF_SERVICES)).chain(announced(OF_REQUESTS)) {
+        for (kind, text) in found.into_iter().chain(announced(OF_SERVICES)) {
             let step = match kind {
                 CheckKind::NodeNotReady => "see `meridian ready` at that node",
                 CheckKind::RequestsFail => "see the other checks, and the log of that node",
@@ -101,6 +112,7 @@ pub(super) fn of_all_nodes(view: &View) -> Vec<Check> {
                 CheckKind::CertificateExpires => "put a new certificate into that file; no restart is needed",
                 CheckKind::ClockWrong => "check NTP on that machine",
                 CheckKind::SecondStore => "copy what you need, and delete that file; the node then erases the store",
+                CheckKind::MetadataCopyMissing => "wait for the copy, or see `meridian disk list`",
                 CheckKind::MetadataDiskFull => "make room there, or move the data directory to a larger disk",
                 _ => "add a disk or a node, or delete objects",
             };

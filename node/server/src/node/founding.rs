@@ -11,10 +11,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use async_trait::async_trait;
 use meridian_control::{cluster_maps, remembered_boot, remembered_session};
-use meridian_env::local_disk;
 use meridian_store::GroupId;
 use meridian_topology::DiskState;
 use meridian_types::Timestamp;
@@ -25,12 +24,12 @@ use tonic::{Request, Response, Status};
 
 use crate::cluster_map::ClusterMap;
 use crate::config::NodeConfig;
+use crate::data_files;
 use crate::introduction::{Introduction, KnownCluster};
 use crate::node::recovery::Signal;
 use crate::node::replication::local_node;
 use crate::node::second_store::{self, ASSUMED_NEW};
 use crate::node::storage::Storage;
-use crate::private_files::write_atomically;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -70,7 +69,8 @@ impl Founding {
         disk: DiskState,
         restart: Signal,
     ) -> Result<Self> {
-        let verdict = if config.data.join(ASSUMED_NEW).exists() { Verdict::AssumedNew } else { Verdict::OnlyStore };
+        let verdict =
+            if data_files::exists(&config.data.join(ASSUMED_NEW)) { Verdict::AssumedNew } else { Verdict::OnlyStore };
         let state = Mutex::new(State { disk, is_registered: false, verdict, heard: Vec::new() });
         let founding = Self(Arc::new(Inner { config: config.clone(), storage: storage.clone(), restart, state }));
         // Release 0.1.0 may have run meanwhile, and does not know the file.
@@ -103,7 +103,7 @@ impl Founding {
             is_new |= map.learn_cluster(known);
         }
         if is_new {
-            map.known_cluster().store(&self.0.config.data, self.0.config.datacenter.id)?;
+            map.known_cluster().store(&self.0.config.mirrors, &self.0.config.data, self.0.config.datacenter.id)?;
         }
         Ok(is_new)
     }
@@ -113,7 +113,7 @@ impl Founding {
         let mut state = self.0.state.lock();
         state.disk = DiskState::Intact;
         if is_assumed {
-            write_atomically(&self.file(), b"")?;
+            self.0.config.mirrors.write(&self.file(), b"")?;
             state.verdict = Verdict::AssumedNew;
         }
         Ok(())
@@ -127,8 +127,7 @@ impl Founding {
     pub fn confirm(&self) -> Result<()> {
         let mut state = self.0.state.lock();
         if state.verdict == Verdict::AssumedNew {
-            std::fs::remove_file(self.file()).with_context(|| format!("remove {}", self.file().display()))?;
-            local_disk().sync_directory(&self.0.config.data)?;
+            self.0.config.mirrors.remove(&self.file())?;
             state.verdict = Verdict::OnlyStore;
         }
         Ok(())
@@ -137,7 +136,7 @@ impl Founding {
     /// Call this if another store remembers this node, and has its writes through `known_through`. If this store was
     /// only assumed to be new, it takes no more writes, and the node starts again. Returns whether that is so.
     pub fn disprove(&self, known_through: Timestamp) -> Result<bool> {
-        let Inner { config, storage, restart, state } = &*self.0;
+        let Inner { storage, restart, state, .. } = &*self.0;
         let mut state = state.lock();
         if state.verdict == Verdict::AssumedNew {
             storage.clock.forbid();
@@ -146,7 +145,7 @@ impl Founding {
                  store aside, and starts again"
             );
             let disks = storage.volumes.data_disks().disks().into_iter().map(|disk| disk.path).collect();
-            second_store::record(&config.data, storage.clock.date(), known_through, disks)?;
+            second_store::record(&storage.copies.configured, storage.clock.date(), known_through, disks)?;
             state.verdict = Verdict::SecondStore;
             restart.send_replace(true);
         }
@@ -173,7 +172,7 @@ impl Founding {
         Ok(())
     }
 
-    /// A sibling that this node's map lacks may just have been added. It then has the record of this very boot.
+    /// A sibling that is not in this node's map may just have been added. It then has the record of this very boot.
     fn is_sibling_of_other_store(&self, introduction: &Introduction) -> Result<bool> {
         let Inner { config, storage, .. } = &*self.0;
         let view = storage.store.view(GroupId::CONTROL);

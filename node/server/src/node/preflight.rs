@@ -20,7 +20,8 @@ use crate::secrets::key_list::KeyFile;
 /// The first mistake, in one line that names the setting.
 pub fn check_files(config: &NodeConfig) -> Result<()> {
     let own_name = server_name(&config.member.name, &config.datacenter.name);
-    let certificate = NodeCertificate::load(&config.tls, &config.data, own_name.clone()).map_err(unusable_identity)?;
+    let data = crate::metadata_copies::first_directory(config);
+    let certificate = NodeCertificate::load(&config.tls, &data, own_name.clone()).map_err(unusable_identity)?;
     certificate.identity().check_name(&own_name).map_err(unusable_identity)?;
     ClientPorts::with_tls(config.client_tls.as_ref())?;
     KeyFile::open(config.encryption.keys.clone(), false)?;

@@ -26,7 +26,7 @@ use meridian_control::{GroupRestart, KeptVolume, NodeState as Membership, Restar
 use meridian_index::Command;
 use meridian_replication::{KeptVolumes, OwnLogs};
 use meridian_replicator::LogHead;
-use meridian_topology::{LogEnd, has_majority, latest_replica, needs_restart};
+use meridian_topology::{LogEnd, has_all_commits, has_majority, latest_replica, needs_restart};
 use meridian_types::encoding::{decode_message, encode_message};
 use meridian_types::{DatacenterId, Incarnation, NodeId, PartitionId, Timestamp, VolumeId};
 use meridian_wire::recovery::StepRequest;
@@ -209,7 +209,8 @@ pub async fn cancel_recovery(config: &NodeConfig) -> Result<()> {
 
 fn identity(config: &NodeConfig) -> Result<TlsIdentity> {
     let name = server_name(&config.member.name, &config.datacenter.name);
-    Ok(NodeCertificate::load(&config.tls, &config.data, name).map_err(unusable_identity)?.identity().clone())
+    let data = crate::metadata_copies::first_directory(config);
+    Ok(NodeCertificate::load(&config.tls, &data, name).map_err(unusable_identity)?.identity().clone())
 }
 
 fn connect(config: &NodeConfig, tls: &TlsIdentity, node: &Member) -> Result<Way> {
@@ -510,7 +511,10 @@ impl Recovery {
                 returned = head.position.sequence.0 - before.position.sequence.0;
             }
             restarted.insert(partition, origin.0);
-            complete_until = complete_until.min(head.closed);
+            // The catalog has no rows of objects, so its end shortens no rename, snapshot or disk.
+            if !partition.is_catalog() && !has_all_commits(&self.replicas(group)) {
+                complete_until = complete_until.min(head.closed);
+            }
             let (partition, node) = (name_of(partition), self.name(origin.0));
             report.partitions.push(PartitionReport {
                 partition,

@@ -2,7 +2,7 @@
 //! can rebuild the real one. They stay a data directory from which a node can be started, apart from the cluster.
 //!
 //! ```text
-//! data/second-store-MS/told      record(SecondStore, 1): the time through which the cluster has this datacenter's
+//! data/second-store-MS/pending   record(SecondStore, 1): the time through which the cluster has this datacenter's
 //!                                writes, the paths of the data disks. The next start moves the files
 //!                      verdict   the same file, once they are moved
 //!                      keep      empty, and later what was copied back. The operator deletes it
@@ -27,7 +27,7 @@ use crate::private_files::{create_directory, write_atomically};
 
 pub(super) const ASSUMED_NEW: &str = "assumed-new";
 const PREFIX: &str = "second-store-";
-const TOLD: &str = "told";
+const PENDING: &str = "pending";
 const VERDICT: &str = "verdict";
 const KEEP: &str = "keep";
 const VOLUMES: &str = "volumes";
@@ -51,10 +51,10 @@ const PARTS: [&str; 15] = [
     KNOWN_CLUSTER,
 ];
 /// They name the disks, which the real store gets back. The second one reads them through links.
-const DISK_LISTS: [&str; 3] = ["disks.list-a", "disks.list-b", "disks.taken"];
+const DISK_LISTS: [&str; 5] = ["disks.list-a", "disks.list-b", "disks.taken", "metadata.copy", "metadata.copies"];
 /// A node has ten ports, and uses the first five.
 const PORT_SHIFT: u16 = 5;
-/// The other nodes of a second store are told within this time. Until then, they would refuse this one as replaced.
+/// The other nodes of a second store are notified within this time. Until then, they would refuse this one.
 const SIBLINGS_WAIT: Duration = Duration::from_secs(10);
 
 /// Records that the store in `data` is a second one. The next start sets it aside.
@@ -62,7 +62,7 @@ pub(super) fn record(data: &Path, date: Timestamp, known_through: Timestamp, dis
     let directory = data.join(format!("{PREFIX}{}", date.unix_ms()));
     create_directory(&directory)?;
     let disks: Vec<PathBuf> = disks.into_iter().filter(|disk| disk != data).collect();
-    write_atomically(&directory.join(TOLD), &encode_record(RecordKind::SecondStore, &(known_through, disks)))?;
+    write_atomically(&directory.join(PENDING), &encode_record(RecordKind::SecondStore, &(known_through, disks)))?;
     Ok(local_disk().sync_directory(data)?)
 }
 
@@ -78,8 +78,8 @@ fn directories(data: &Path, file: &str) -> Vec<PathBuf> {
 /// Sets aside a second store that the last run has recorded. Returns the configuration with which the node starts: that
 /// for a second store, if the data directory is one.
 pub(super) async fn prepare(config: NodeConfig) -> Result<NodeConfig> {
-    for directory in directories(&config.data, TOLD) {
-        let store = SecondStore::read(directory, TOLD)?;
+    for directory in directories(&config.data, PENDING) {
+        let store = SecondStore::read(directory, PENDING)?;
         store.set_aside(&config.data).with_context(|| format!("move a second store to {}", store.path.display()))?;
         if config.datacenter.nodes.len() > 1 {
             tokio::time::sleep(SIBLINGS_WAIT).await;
@@ -120,6 +120,7 @@ fn apart(mut config: NodeConfig) -> Result<NodeConfig> {
         others: Vec::new(),
         bootstrap_mark: config.data.join(crate::config::BOOTSTRAP_MARK),
         disks: Vec::new(),
+        server: None,
         client_tls: None,
         access_log: None,
         traces: None,
@@ -187,7 +188,7 @@ impl SecondStore {
         }
         local_disk().sync_directory(&links)?;
         write_atomically(&self.path.join(KEEP), b"")?;
-        std::fs::rename(self.path.join(TOLD), self.path.join(VERDICT))?;
+        std::fs::rename(self.path.join(PENDING), self.path.join(VERDICT))?;
         Ok(local_disk().sync_directory(&self.path)?)
     }
 
@@ -239,10 +240,10 @@ mod tests {
             std::fs::write(top.path().join(file), file).unwrap();
         }
         record(&data, Timestamp::ZERO, Timestamp::from_raw(7), vec![data.clone(), disk.clone()]).unwrap();
-        let store = SecondStore::read(directories(&data, TOLD).remove(0), TOLD).unwrap();
-        assert_eq!(std::fs::read(store.path.join(TOLD)).unwrap()[..4], [211, 1, 7, 1]);
+        let store = SecondStore::read(directories(&data, PENDING).remove(0), PENDING).unwrap();
+        assert_eq!(std::fs::read(store.path.join(PENDING)).unwrap()[..4], [211, 1, 7, 1]);
         store.set_aside(&data).unwrap();
-        std::fs::rename(store.path.join(VERDICT), store.path.join(TOLD)).unwrap();
+        std::fs::rename(store.path.join(VERDICT), store.path.join(PENDING)).unwrap();
         store.set_aside(&data).unwrap();
 
         assert_eq!(std::fs::read_to_string(store.path.join("volumes/7.data")).unwrap(), "disk/volumes/7.data");

@@ -6,15 +6,17 @@ use std::sync::Arc;
 use anyhow::Result;
 use meridian_env::{DiskRoom, HybridClock, OnDemandFileSystem, SystemClock, local_disk, says_no_space};
 use meridian_replicator::ClockConfig;
-use meridian_store::Store;
-use meridian_volume::{DISK_RESERVE_BYTES, DiskSetup, VolumeOptions, VolumeSet};
+use meridian_store::{Store, StoreError};
+use meridian_volume::{DISK_RESERVE_BYTES, DiskSetup, MetadataSetup, VolumeOptions, VolumeSet};
 use rustix::process::{Resource, getrlimit};
 
 use crate::cluster_map::ClusterMap;
 use crate::config::{DeclaredDisk, NodeConfig};
+use crate::data_files::{self, CLOCK_BOUND};
 use crate::identity::METADATA;
-use crate::node::{ProcessMemory, damaged_store};
-use crate::private_files::write_atomically;
+use crate::metadata_copies::{self, MetadataCopies};
+use crate::node::recovery::StopsForRecovery;
+use crate::node::{ProcessMemory, damaged_store, server_disks};
 use crate::{UsageError, feature_level};
 
 /// This empty file shows that the disks of `node.toml` were taken.
@@ -29,13 +31,15 @@ pub(super) struct Storage {
     pub store: Store,
     pub volumes: Arc<VolumeSet>,
     pub room: Arc<DiskRoom>,
+    pub copies: Arc<MetadataCopies>,
     /// Why the damaged store could not be repaired at this start.
     pub repair_failure: Option<Arc<str>>,
 }
 
 impl Storage {
-    pub async fn open(config: &NodeConfig, memory: ProcessMemory) -> Result<Self> {
-        let clock = open_clock(config)?;
+    pub async fn open(config: &NodeConfig, copies: &Arc<MetadataCopies>, memory: ProcessMemory) -> Result<Self> {
+        let clock = open_clock(config).map_err(|error| first_copy_failed(copies, error))?;
+        let followers = copies.stores();
         let metadata = config.data.join(METADATA);
         let room = Arc::new(DiskRoom::new(metadata.clone(), DISK_RESERVE_BYTES));
         let (in_room, own, runtime) = (Arc::clone(&room), config.clone(), tokio::runtime::Handle::current());
@@ -46,13 +50,16 @@ impl Storage {
             if let Some(reason) = &failure {
                 tracing::error!(reason, "the damaged metadata store could not be repaired");
             }
-            Store::open_in(&metadata, &memory.store, in_room, &[]).map(|store| (store, failure.map(Arc::from)))
+            Store::open_in(&metadata, &memory.store, in_room, &followers).map(|store| (store, failure.map(Arc::from)))
         });
-        let (store, repair_failure) = store.await??;
+        let (store, repair_failure) = store.await?.map_err(|error| match error {
+            StoreError::Format { .. } => error.into(),
+            error => first_copy_failed(copies, error.into()),
+        })?;
         feature_level::check(&store, config.feature_level)?;
         clock.set_alone(ClusterMap::load(config, &store).is_ok_and(|map| map.datacenters().len() == 1));
-        let volumes = open_volumes(config, Arc::clone(&clock)).await?;
-        Ok(Self { clock, store, volumes, room, repair_failure })
+        let volumes = open_volumes(config, Arc::clone(copies), Arc::clone(&clock)).await?;
+        Ok(Self { clock, store, volumes, room, copies: Arc::clone(copies), repair_failure })
     }
 
     /// If the metadata store is damaged, returns the message for the operator.
@@ -75,10 +82,16 @@ impl Storage {
     }
 }
 
+/// Turns the error of a start into a restart, if another copy of the metadata can take over.
+pub(super) fn first_copy_failed(copies: &MetadataCopies, error: anyhow::Error) -> anyhow::Error {
+    if copies.give_up_first(&format!("{error:#}")) { StopsForRecovery.into() } else { error }
+}
+
 fn open_clock(config: &NodeConfig) -> Result<Arc<HybridClock>> {
     let wall = Arc::new(SystemClock::with_offset_ms(config.timing.clock_offset_ms));
     let guard = ClockConfig { skew_ms_max: config.timing.clock_skew_ms_max };
-    let clock = HybridClock::open(&config.data.join("clock.bound"), wall, guard)?;
+    let disk = config.mirrors.disk(local_disk());
+    let clock = HybridClock::open_on(&*disk, &config.data.join(CLOCK_BOUND), wall, guard)?;
     clock.require_witness(config.timing.unconfirmed_days_max);
     clock.doubt_dates_for(config.timing.date_probation_ms_max);
     clock.run_ahead_until(config.timing.clock_ahead_until_s * 1000);
@@ -87,33 +100,50 @@ fn open_clock(config: &NodeConfig) -> Result<Arc<HybridClock>> {
     Ok(clock)
 }
 
-async fn open_volumes(config: &NodeConfig, clock: Arc<HybridClock>) -> Result<Arc<VolumeSet>> {
-    let directory = config.data.join("volumes");
+async fn open_volumes(
+    config: &NodeConfig,
+    copies: Arc<MetadataCopies>,
+    clock: Arc<HybridClock>,
+) -> Result<Arc<VolumeSet>> {
+    let directory = copies.configured.join("volumes");
     let options = VolumeOptions { size_max: config.limits.volume_size_mib << 20 };
     // Volumes get a quarter of the file descriptors. The rest is for connections and the metadata store.
     let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let disk = OnDemandFileSystem::new(local_disk(), (descriptors / 4).min(VOLUME_FILES_OPEN_MAX) as usize);
-    let owner =
-        format!("node {} in datacenter {} of cluster {}", config.member.id, config.datacenter.id, config.cluster);
-    let setup = DiskSetup { directory, owner, new_handle: Box::new(move || disk.beside(local_disk())) };
+    let mirrors = Arc::clone(&config.mirrors);
+    let limited = Arc::clone(&disk);
+    let metadata = MetadataSetup {
+        directory: config.data.clone(),
+        new_handle: Box::new(move || mirrors.disk(limited.beside(local_disk()))),
+    };
+    let setup = DiskSetup {
+        directory,
+        owner: metadata_copies::owner(config),
+        new_handle: Box::new(move || disk.beside(local_disk())),
+        metadata: Some(metadata),
+    };
     let config = config.clone();
     let open = move || {
+        copies.resume_files().map_err(|error| first_copy_failed(&copies, error.into()))?;
         let volumes = VolumeSet::open_disks(setup, clock, options)?;
-        if config.disks.len() > 1 {
+        if let Some(server) = &config.server {
+            server_disks::take(server, &copies.configured, &volumes)?;
+        }
+        if config.disks.len() > 1 || config.server.as_ref().is_some_and(|server| !server.disks.is_empty()) {
             volumes.twins().allow_shared_drives();
         }
-        take_declared_disks(&config, &volumes).map(|()| volumes)
+        take_declared_disks(&config, &copies.configured, &volumes).map(|()| volumes)
     };
     meridian_env::spawn_blocking(open).await?
 }
 
 /// Takes the disks of `node.toml` once. Later, an empty directory may be the mount point of a disk that was removed.
-fn take_declared_disks(config: &NodeConfig, volumes: &VolumeSet) -> Result<()> {
-    let (mark, data) = (config.data.join(DISKS_TAKEN), std::path::absolute(&config.data)?);
+fn take_declared_disks(config: &NodeConfig, configured: &Path, volumes: &VolumeSet) -> Result<()> {
+    let (mark, data) = (config.data.join(DISKS_TAKEN), std::path::absolute(configured)?);
     let path_of = |disk: &DeclaredDisk| {
-        if Path::new(&disk.path) == data { config.data.clone() } else { disk.path.clone().into() }
+        if Path::new(&disk.path) == data { configured.to_owned() } else { disk.path.clone().into() }
     };
-    if mark.exists() || config.disks.is_empty() {
+    if data_files::exists(&mark) || config.disks.is_empty() {
         let used = volumes.data_disks().disks();
         for disk in config.disks.iter().filter(|disk| used.iter().all(|it| it.path != path_of(disk))) {
             tracing::warn!(disk.path, "a disk of node.toml is not in use: use `meridian disk add`, or remove it there");
@@ -127,9 +157,9 @@ fn take_declared_disks(config: &NodeConfig, volumes: &VolumeSet) -> Result<()> {
         });
         added.map_err(|reason| UsageError(format!("node.disks: {}: {reason}", disk.path)))?;
     }
-    let is_declared = config.disks.iter().any(|disk| path_of(disk) == config.data);
-    if let Some(own) = volumes.data_disks().disks().into_iter().find(|disk| disk.path == config.data && !is_declared) {
+    let is_declared = config.disks.iter().any(|disk| path_of(disk) == configured);
+    if let Some(own) = volumes.data_disks().disks().into_iter().find(|disk| disk.path == configured && !is_declared) {
         volumes.data_disks().drain_disk(own.id, Some(meridian_volume::DRAINED_AS_UNDECLARED.to_owned()))?;
     }
-    write_atomically(&mark, b"")
+    config.mirrors.write(&mark, b"")
 }

@@ -31,8 +31,8 @@ use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use crate::data_files::{self, Mirrors};
 use crate::lifetime::Lifetime;
-use crate::private_files::write_atomically;
 
 /// The name of the file in the data directory.
 const FILE: &str = "certificate";
@@ -75,6 +75,7 @@ pub struct NodeCertificate {
     /// The name that the certificate must have.
     server_name: String,
     file: PathBuf,
+    mirrors: Arc<Mirrors>,
     /// The certificate in `node.tls`.
     configured: String,
     identity: Identity,
@@ -94,7 +95,7 @@ impl NodeCertificate {
         let (mut identity, file) = (Identity::load(tls)?, data.join(FILE));
         let configured = identity.certificate_pem();
         let mut signers = Vec::new();
-        let bytes = match std::fs::read(&file) {
+        let bytes = match data_files::read(&file) {
             Ok(bytes) => Some(bytes),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(source) => return Err(IdentityError::Read { path: file, source }),
@@ -111,7 +112,12 @@ impl NodeCertificate {
             }
         }
         let (signers, next_key) = (Mutex::new(signers), Mutex::default());
-        Ok(Self { server_name, file, configured, identity, signers, next_key })
+        Ok(Self { server_name, file, mirrors: Arc::default(), configured, identity, signers, next_key })
+    }
+
+    /// Lets a renewal reach the other copy of the data directory too.
+    pub(crate) fn with_mirrors(self, mirrors: &Arc<Mirrors>) -> Self {
+        Self { mirrors: Arc::clone(mirrors), ..self }
     }
 
     /// The current identity. A renewal also updates all clones of this value.
@@ -171,7 +177,7 @@ impl NodeCertificate {
             .context("the nodes trust another CA: use the newest copy of the cluster directory")?;
         let renewed = Renewed { replaces: self.configured.clone(), authorities, certificate, key };
         let stored = Stored { renewed, signers: signers.clone() };
-        write_atomically(&self.file, &encode_record(RecordKind::Certificate, &stored))?;
+        self.mirrors.write(&self.file, &encode_record(RecordKind::Certificate, &stored))?;
         self.identity.replace(&new);
         if !certificate_pem.is_empty() {
             *next_key = None;
@@ -281,7 +287,9 @@ mod tests {
         let ca = authority.certificate_pem();
         let configure = |issued_unix_ms| {
             let issued = authority.issue(&node, &datacenter, issued_at(issued_unix_ms)).unwrap();
-            let write = |name, text: &str| write_atomically(&directory.path().join(name), text.as_bytes()).unwrap();
+            let write = |name, text: &str| {
+                crate::private_files::write_atomically(&directory.path().join(name), text.as_bytes()).unwrap()
+            };
             write(CA_FILE, ca);
             write(CERTIFICATE_FILE, &issued.certificate_pem);
             write(KEY_FILE, &issued.key_pem);

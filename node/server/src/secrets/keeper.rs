@@ -19,7 +19,8 @@ use meridian_wire::tls::Identity;
 use parking_lot::{Mutex, RwLock};
 
 use crate::config::{NodeConfig, Secrets};
-use crate::private_files::write_atomically;
+use crate::data_files::{self, Mirrors};
+use crate::metadata_copies::first_directory;
 use crate::secrets::versions::{BLOB_IDS, RotatedSecret, VERSIONS_MAX, Versions};
 
 /// The file is in the data directory, because the configuration may be read-only for the node.
@@ -38,7 +39,8 @@ pub struct AdminKey {
 /// # Errors
 /// A file can't be read.
 pub fn admin_key_in_files(config: &NodeConfig) -> Result<(String, String)> {
-    let versions = SecretKeeper::new(config, &Identity::load(&config.tls)?)?.versions();
+    let current = NodeConfig { data: first_directory(config), ..config.clone() };
+    let versions = SecretKeeper::new(&current, &Identity::load(&config.tls)?)?.versions();
     let rotated =
         versions.get(SecretKind::Admin, versions.in_use(SecretKind::Admin)).and_then(|it| it.value.split_once(':'));
     let (access_key, secret_key) = rotated.unwrap_or((&config.secrets.access_key, &config.secrets.secret_key));
@@ -51,6 +53,7 @@ pub struct SecretKeeper(Arc<Inner>);
 
 struct Inner {
     file: PathBuf,
+    mirrors: Arc<Mirrors>,
     cluster: ClusterId,
     datacenter: DatacenterId,
     first: Secrets,
@@ -69,7 +72,7 @@ impl SecretKeeper {
     /// If a secret is not valid, or the file of versions in the data directory is damaged.
     pub fn new(config: &NodeConfig, identity: &Identity) -> Result<Self> {
         let (first, file) = (config.secrets.clone(), config.data.join(FILE));
-        let versions = match std::fs::read(&file) {
+        let versions = match data_files::read(&file) {
             Ok(bytes) => Versions::decode(&bytes).with_context(|| {
                 format!("{}; delete this file, and the node will restore it from the other nodes", file.display())
             })?,
@@ -79,6 +82,7 @@ impl SecretKeeper {
         let gossip_key = GossipKey::derive(&first.gossip_key_bytes()?, config.cluster, config.datacenter.id);
         let inner = Inner {
             file,
+            mirrors: Arc::clone(&config.mirrors),
             cluster: config.cluster,
             datacenter: config.datacenter.id,
             cluster_keys: first.cluster_key_sealer()?.into(),
@@ -136,7 +140,7 @@ impl SecretKeeper {
             bail!("the limit of {VERSIONS_MAX} versions of secrets has been reached");
         }
         let parts = self.0.parts(&versions)?;
-        write_atomically(&self.0.file, &versions.encode()).context("store the cluster's secrets")?;
+        self.0.mirrors.write(&self.0.file, &versions.encode()).context("store the cluster's secrets")?;
         known.clone_from(&versions);
         // Do this under the lock, so that the components receive concurrent changes in order.
         self.0.give(parts);

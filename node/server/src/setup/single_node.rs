@@ -21,13 +21,12 @@ use crate::config::{
 use crate::introduction::Introduction;
 use crate::private_files::{create_directory, write_atomically};
 use crate::secrets::admin_key_in_files;
+use crate::server_files::HOME;
 use crate::setup::client_tls::write_client_certificate;
 use crate::setup::new_node::load_authority;
 use crate::setup::sites::EqualSites;
 use crate::setup::{ClusterPlan, ReadyFile, read_ready, returning};
 
-/// The node's directory within the cluster directory.
-const HOME: &str = "dc-a/dc-a-1";
 const S3_PORT: u16 = 9000;
 /// As in `meridian init`.
 const PARTITIONS: u16 = 16;

@@ -174,7 +174,7 @@ const FEATURES: &[Feature] = &[
     Feature {
         names: &["VOLUMES", "ARGS", "ENDPOINTS", "DATA_DIR", "CONFIG"],
         defaults: &[],
-        advice: "give one directory as the argument of `meridian server`, or as MERIDIAN_DATA",
+        advice: "name the directories once: as the arguments of `meridian server`, or in MINIO_VOLUMES",
     },
     Feature { names: &["ADDRESS", "INTERFACE"], defaults: &[], advice: "use --address or MERIDIAN_ADDRESS" },
     Feature { names: &["CONSOLE_ADDRESS"], defaults: &[], advice: "use --console-address or MERIDIAN_CONSOLE_ADDRESS" },
@@ -222,7 +222,7 @@ fn is_switched_off(name: &str, all: &BTreeMap<String, String>) -> bool {
 fn agrees_with(args: &ServerArgs, name: &str, value: &str) -> bool {
     let is_everywhere = [":", "0.0.0.0:", "[::]:"].iter().any(|host| value.starts_with(host));
     match name {
-        "VOLUMES" | "ARGS" | "ENDPOINTS" | "DATA_DIR" => Path::new(value) == args.dir,
+        "DATA_DIR" => args.directories == [Path::new(value)],
         "ADDRESS" => is_everywhere || args.address.is_some(),
         "CONSOLE_ADDRESS" => is_everywhere || args.console_address.is_some(),
         _ => false,

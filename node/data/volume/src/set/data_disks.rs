@@ -26,6 +26,15 @@ pub const DISKS_MAX: usize = 128;
 const DEFAULT_TYPE: &str = "default";
 /// The directory of the volume files, below the path of an added disk.
 const VOLUMES: &str = "volumes";
+/// Ends the path of a failed disk after an empty one has taken its place.
+pub const REPLACED_ENDING: &str = " (replaced)";
+/// The byte that release 0.1.0 writes into `probe_file`. Later releases write another one.
+pub const FIRST_RELEASE_PROBE: u8 = 1;
+
+/// The file that a node writes every few seconds, below the path of a disk.
+pub fn probe_file(disk: &Path) -> PathBuf {
+    disk.join(VOLUMES).join(format!("{IDENTITY}-probe"))
+}
 
 /// How a node finds its disks.
 pub struct DiskSetup {
@@ -34,6 +43,15 @@ pub struct DiskSetup {
     /// Names the cluster, the datacenter and the node. It is written to each disk, and must never change.
     pub owner: String,
     /// Returns a handle of the file system with a failure state of its own.
+    pub new_handle: Box<dyn Fn() -> Arc<dyn FileSystem> + Send + Sync>,
+    /// `None` keeps the list of disks and the stubs in the data directory, without a copy.
+    pub metadata: Option<MetadataSetup>,
+}
+
+/// Where the list of disks and the stubs are: with the copy of the metadata that the node runs on.
+pub struct MetadataSetup {
+    pub directory: PathBuf,
+    /// Like `DiskSetup::new_handle`. Its changes also reach the other copy.
     pub new_handle: Box<dyn Fn() -> Arc<dyn FileSystem> + Send + Sync>,
 }
 
@@ -74,6 +92,14 @@ impl DiskSetup {
         self.directory.parent().unwrap_or(Path::new("."))
     }
 
+    pub(super) fn metadata(&self) -> &Path {
+        self.metadata.as_ref().map_or(self.data(), |metadata| &metadata.directory)
+    }
+
+    pub(super) fn metadata_handle(&self) -> Arc<dyn FileSystem> {
+        self.metadata.as_ref().map_or(&self.new_handle, |metadata| &metadata.new_handle)()
+    }
+
     fn disk(&self, id: DiskId, path: Option<&Path>) -> Arc<DataDisk> {
         DataDisk::new(id, path.map_or_else(|| self.directory.clone(), |path| path.join(VOLUMES)), (self.new_handle)())
     }
@@ -86,7 +112,7 @@ impl DiskSetup {
 impl DiskTable {
     pub(super) fn read(setup: &DiskSetup) -> Result<Self, DiskError> {
         let handle = (setup.new_handle)();
-        let stored = DiskList::read(&*handle, setup.data())?;
+        let stored = DiskList::read(&*handle, setup.metadata())?;
         let is_stored = stored.is_some();
         if !is_stored {
             handle.create_directory(&setup.directory)?;
@@ -174,7 +200,7 @@ impl DataDisks<'_> {
                     self.set.setup.identity(record.id).write(&*disk.device, &disk.directory)?;
                 }
             }
-            table.list.write(&*(self.set.setup.new_handle)(), self.set.setup.data())?;
+            table.list.write(&*self.set.setup.metadata_handle(), self.set.setup.metadata())?;
         }
         *self.set.table.write() = Arc::new(table);
         self.set.changes.wake();
@@ -300,7 +326,7 @@ impl DataDisks<'_> {
                 Err(error) if error.is_not_found() => disk.device.create(&path),
                 opened => opened,
             }?;
-            file.write_at(&[IoSlice::new(&[1])], 0)?;
+            file.write_at(&[IoSlice::new(&[FIRST_RELEASE_PROBE + 1])], 0)?;
             file.sync_data()
         })
     }
@@ -456,6 +482,27 @@ impl DataDisks<'_> {
         Ok(changed?)
     }
 
+    /// Initialises the empty directory at the path of a failed disk as a new disk. The failed one stays in the list
+    /// until it is given up, with `REPLACED_ENDING` behind its path. Durable on return.
+    ///
+    /// # Errors
+    /// As `add_disk`.
+    pub fn replace_disk(&self, id: DiskId) -> Result<(), VolumeError> {
+        let _command = self.set.commanding.lock();
+        let table = self.table();
+        let (old, _) = table.get(id)?;
+        let new = self.take_directory(&table, old.path.as_deref(), None)?;
+        let mut aside = old.path.as_deref().unwrap_or(self.set.setup.data()).as_os_str().to_owned();
+        aside.push(REPLACED_ENDING);
+        Ok(self.change_table(|table| {
+            table.list.change(id, |record| record.path = Some(aside.into()));
+            if table.disks.insert(new.id, Arc::clone(&new)).is_none() {
+                table.list.disks.push(DiskRecord { disk_type: old.disk_type.clone(), ..new_record(new.id, None) });
+            }
+            table.list.change(new.id, |record| record.path.clone_from(&old.path));
+        })?)
+    }
+
     /// `expected` is the failed disk that the list has at this path.
     fn take_directory(
         &self,
@@ -543,6 +590,14 @@ impl DataDisks<'_> {
     pub fn remove_disk(&self, id: DiskId, is_lost: bool) -> Result<(), VolumeError> {
         let (_command, table) = (self.set.commanding.lock(), self.table());
         let (record, disk) = table.get(id)?;
+        if record.path.as_deref().is_some_and(|path| self.set.setup.metadata().parent() == Some(path))
+            && self.set.setup.metadata() != self.set.setup.data()
+        {
+            return Err(refused(
+                "the node runs on the metadata on this disk; when it is drained, the node restarts from another copy, \
+                 and you can repeat this command",
+            ));
+        }
         let busy = || refused("a file is being created or removed; try again");
         let _creating = disk.works().then(|| self.set.creating.lock_all().ok_or_else(busy)).transpose()?;
         match (disk.works(), is_lost) {

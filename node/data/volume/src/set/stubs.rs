@@ -60,7 +60,7 @@ impl Stubs<'_> {
     fn stub_disk(&self, header: &VolumeHeader) -> Result<Arc<VolumeDisk>, VolumeError> {
         let (stubs, stem) = (&self.set.stubs, format!("{}-{}", header.volume, header.generation));
         stubs.device.create_directory(&stubs.directory)?;
-        stubs.device.sync_directory(self.set.setup.data())?;
+        stubs.device.sync_directory(self.set.setup.metadata())?;
         Ok(VolumeDisk::new(stubs, &stem))
     }
 

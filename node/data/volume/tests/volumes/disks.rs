@@ -14,7 +14,7 @@ use crate::setup::{GENERATION, append, assert_reads, clock, fid, fill, header, v
 
 async fn open_as(owner: &str, disk: Arc<dyn FileSystem>, data: &Path) -> Arc<VolumeSet> {
     let new_handle = Box::new(move || Arc::clone(&disk));
-    let setup = DiskSetup { directory: data.join("volumes"), owner: owner.to_owned(), new_handle };
+    let setup = DiskSetup { directory: data.join("volumes"), owner: owner.to_owned(), new_handle, metadata: None };
     let open = move || VolumeSet::open_disks(setup, clock(), VolumeOptions::default());
     let set = tokio::task::spawn_blocking(open).await.unwrap().unwrap();
     assert_eq!(set.unopened(), []);

@@ -34,10 +34,10 @@ use tonic::Status;
 
 use crate::cluster_map::ClusterMap;
 use crate::config::NodeConfig;
+use crate::data_files;
 use crate::node::listeners::{bind_one, unusable_identity};
 use crate::node::replication::{local_node, replication_config};
 use crate::node::storage::Storage;
-use crate::private_files::{remove_durably, write_atomically};
 use crate::secrets::{NodeCertificate, SecretKeeper};
 
 /// While this file exists in the data directory, the node starts no raft group. It is empty until the first change.
@@ -126,7 +126,7 @@ pub(in crate::node) struct Survivor {
 }
 
 pub(in crate::node) fn is_stopped(data: &Path) -> bool {
-    data.join(STOPPED).exists()
+    data_files::exists(&data.join(STOPPED))
 }
 
 /// Serves nothing but the steps of a recovery, until `Step::Resume`.
@@ -203,9 +203,9 @@ impl Survivor {
                 | Step::Follow(..)
         );
         ensure!(!is_change || (self.is_stopped && !*self.signal.borrow()), "this node is not stopped for a recovery");
-        let is_changed = marker.metadata().is_ok_and(|file| file.len() > 0);
-        if is_change && !is_changed && marker.exists() {
-            write_atomically(&marker, b"changed\n")?;
+        let is_changed = data_files::read(&marker).is_ok_and(|content| !content.is_empty());
+        if is_change && !is_changed && data_files::exists(&marker) {
+            self.config.mirrors.write(&marker, b"changed\n")?;
         }
         let mut batch = store.batch();
         let result = match step {
@@ -214,15 +214,15 @@ impl Survivor {
             Step::Stop => {
                 ensure!(!self.is_stopped || !*self.signal.borrow(), "this node is starting");
                 if !is_changed {
-                    write_atomically(&marker, b"")?;
+                    self.config.mirrors.write(&marker, b"")?;
                 }
                 self.signal.send_replace(!self.is_stopped);
                 return encoded(());
             }
             Step::Cancel if is_changed => return encoded(false),
             Step::Resume | Step::Cancel => {
-                if marker.exists() {
-                    remove_durably(&marker)?;
+                if data_files::exists(&marker) {
+                    self.config.mirrors.remove(&marker)?;
                 }
                 self.signal.send_if_modified(|is_set| self.is_stopped && !std::mem::replace(is_set, true));
                 return if matches!(step, Step::Cancel) { encoded(true) } else { encoded(()) };
