@@ -27,6 +27,7 @@ mod small_writes;
 mod splits;
 mod tiers;
 mod transitions;
+mod twins;
 mod vdisks;
 mod webhooks;
 
@@ -89,6 +90,7 @@ pub fn all() -> Vec<Scenario> {
         splits::all,
         tiers::all,
         transitions::all,
+        twins::all,
         vdisks::all,
         webhooks::all,
     ];

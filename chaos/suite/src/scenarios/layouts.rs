@@ -85,7 +85,7 @@ pub fn all() -> Vec<Scenario> {
 }
 
 /// The files of a node with volumes or segments, on all its disks.
-fn files(scene: Scene<'_>, node: &Node) -> Vec<PathBuf> {
+pub(super) fn files(scene: Scene<'_>, node: &Node) -> Vec<PathBuf> {
     let device = scene.simulator().disk(node.machine.number);
     let disks = (0..40).map(|number| PathBuf::from(format!("/disks/{number}"))).chain([node.machine.home.join("data")]);
     let list = |it: PathBuf| device.list(&it).unwrap_or_default().into_iter().map(move |name| it.join(name));

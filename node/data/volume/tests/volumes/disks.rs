@@ -12,8 +12,16 @@ use meridian_volume::{DiskMove, DiskSetup, SegmentName, VolumeError, VolumeOptio
 
 use crate::setup::{GENERATION, append, assert_reads, clock, fid, fill, header, volume};
 
-async fn open_as(owner: &str, disk: Arc<dyn FileSystem>, data: &Path) -> Arc<VolumeSet> {
-    let new_handle = Box::new(move || Arc::clone(&disk));
+pub async fn open_as(owner: &str, disk: Arc<dyn FileSystem>, data: &Path) -> Arc<VolumeSet> {
+    open_on(owner, move || Arc::clone(&disk), data).await
+}
+
+pub async fn open_on(
+    owner: &str,
+    new_handle: impl Fn() -> Arc<dyn FileSystem> + Send + Sync + 'static,
+    data: &Path,
+) -> Arc<VolumeSet> {
+    let new_handle = Box::new(new_handle);
     let setup = DiskSetup { directory: data.join("volumes"), owner: owner.to_owned(), new_handle, metadata: None };
     let open = move || VolumeSet::open_disks(setup, clock(), VolumeOptions::default());
     let set = tokio::task::spawn_blocking(open).await.unwrap().unwrap();

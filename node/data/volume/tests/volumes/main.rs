@@ -13,4 +13,5 @@ mod seal;
 mod setup;
 mod sorted;
 mod space;
+mod twins;
 mod unknown_needles;
