@@ -115,7 +115,7 @@ const SEGMENTS_MAX: usize = 6;
 type Pairs = BTreeSet<(usize, usize)>;
 
 impl Cluster {
-    /// Writes the cluster's directory as `meridian init` or `meridian server` does. The nodes start when `supervise` runs.
+    /// Writes the cluster's directory as `init` or `server` does. The nodes start when `supervise` runs.
     pub async fn create(settings: Settings, testbed: Box<dyn Testbed>, journal: Journal) -> Result<Self> {
         let Settings { datacenters, nodes, racks, .. } = settings;
         if settings.origin == Origin::Server {
@@ -176,18 +176,19 @@ impl Cluster {
                 let number = self.names.borrow().len();
                 let server = (number == 1 && self.settings.origin == Origin::Server).then(|| "cluster".into());
                 let machine = Machine { number, name, home, port, server };
-                if !self.settings.is_plain {
-                    machine.set(NO_CACHE)?;
-                }
-                self.settings.options.iter().try_for_each(|option| machine.set(*option))?;
-                if self.is_upgraded.get() {
-                    machine.set(NEXT_RELEASE)?;
-                }
+                self.configure(&machine)?;
                 self.testbed.add(&machine)?;
                 self.nodes.borrow_mut().push(Rc::new(Node::new(machine, Rc::clone(&datacenter))));
             }
         }
         self.update_links()
+    }
+
+    /// Writes the settings of the run into a new `node.toml`.
+    pub fn configure(&self, machine: &Machine) -> Result<()> {
+        let cache = (!self.settings.is_plain).then_some(NO_CACHE);
+        let release = self.is_upgraded.get().then_some(NEXT_RELEASE);
+        cache.iter().chain(&self.settings.options).chain(&release).try_for_each(|option| machine.set(*option))
     }
 
     /// Starts the only node of another cluster, which accepts the same keys. It is not supervised.
@@ -579,10 +580,17 @@ impl Cluster {
                 self.note(format!("`{line}`: {:?}", self.command(Some(node), &line).await.map(drop)));
             }
         }
+        for node in self.nodes() {
+            let exposed = format!("volumes of {} are on only one drive", node.machine.name);
+            if status.as_ref().is_err_and(|text| text.contains(&exposed) && text.contains("; add a disk")) {
+                self.replace_worn_disk(&node).await;
+            }
+        }
         // The plans ask for codes that their clusters are too small for, and remove datacenters that classes need.
         let is_expected = |line: &str| {
-            let shortages = ["warning mirrors-missing", "warning loss-budget-exceeded", "Too few datacenters of class"];
-            let is_short = shortages.iter().any(|text| line.contains(text));
+            let shortages = ["warning loss-budget-exceeded", "Too few datacenters of class"];
+            let is_short = shortages.iter().any(|text| line.contains(text))
+                || (line.contains("warning mirrors-missing") && self.may_be_weakened());
             line.starts_with("warning conversion-held") || (is_short && self.is_short_of_datacenters())
         };
         status.or_else(|text| {
@@ -590,6 +598,20 @@ impl Cluster {
                 text.lines().filter(|it| it.starts_with("warning ") || it.starts_with("error ")).collect();
             if !shown.is_empty() && shown.into_iter().all(is_expected) { Ok(text) } else { Err(text) }
         })
+    }
+
+    /// Adds a disk to a node that has only one left, because another drains after an error of a write.
+    async fn replace_worn_disk(&self, node: &Node) {
+        let listing = self.command_json(node, "disk list").await;
+        let own = listing["nodes"].as_array().into_iter().flatten().find(|it| it["node"] == *node.machine.name);
+        let disks = || own.and_then(|it| it["disks"].as_array()).into_iter().flatten();
+        let is_worn = |disk: &serde_json::Value| {
+            disk["state"] == "draining" && disk["reason"].as_str().is_some_and(|it| it.contains("os error"))
+        };
+        if disks().any(is_worn) && disks().filter(|disk| disk["state"] == "active").count() < 2 {
+            let line = format!("disk add {} /disks/{}", node.machine.name, self.new_number());
+            self.note(format!("`{line}`: {:?}", self.command(Some(node), &line).await.map(drop)));
+        }
     }
 }
 

@@ -173,6 +173,23 @@ async fn inject_simulated(
     Ok(())
 }
 
+/// Starts all nodes of the only datacenter with a wrong date, and after `lasts` with the right one again. Meanwhile
+/// they refuse the signatures of clients. The checkers of the workloads find whatever expires too early.
+pub async fn start_with_wrong_date(cluster: &Cluster, lasts: Duration, random: &mut Random) -> Result<()> {
+    const HOUR_MS: i64 = 3_600_000;
+    let simulator = cluster.testbed.simulator().context("a wrong date needs the simulator")?;
+    let error_ms = HOUR_MS * *pick(random, &[-24, 1, 3 * 24, 100 * 24, 20 * 365 * 24]);
+    let nodes = cluster.nodes();
+    for (jump_ms, runs) in [(error_ms, lasts), (-error_ms, Duration::ZERO)] {
+        cluster.hold(&nodes, *pick(random, &[Stop::Clean, Stop::PowerCut])).await?;
+        cluster.note(format!("their clocks jump by {} h", jump_ms / HOUR_MS));
+        nodes.iter().for_each(|node| simulator.change_clock(node.machine.number, ClockFault::Jump(jump_ms)));
+        cluster.release(&nodes);
+        sleep(runs).await;
+    }
+    Ok(())
+}
+
 pub async fn stop_for(cluster: &Cluster, nodes: &[Rc<Node>], how: Stop, lasts: Duration) -> Result<()> {
     cluster.hold(nodes, how).await?;
     sleep(lasts).await;

@@ -13,16 +13,17 @@ use std::time::Duration;
 
 use anyhow::Result;
 use meridian_env::Random;
+use meridian_server::setup::single_node::{ServerDirectory, ServerOptions};
 use meridian_simulator::Link;
 use tokio::time::{sleep, timeout};
 
 use crate::cloud;
 use crate::cluster::{Cluster, Datacenter, Node, Nodes};
 use crate::data_disks::DataDisks;
-use crate::faults::stop_for;
+use crate::faults::{start_with_wrong_date, stop_for};
 use crate::history::Loss;
 use crate::journal::check;
-use crate::plan::{NEXT_RELEASE, Operation, Origin, Workload, pick};
+use crate::plan::{NEXT_RELEASE, Operation, Workload, pick};
 use crate::requests::Request;
 use crate::testbed::{BULK_CUT, CLEAN_STOP_MAX, DiskChange, LOGS_CUT, Stop};
 use crate::transitions;
@@ -39,11 +40,13 @@ pub struct Operator<'o> {
     random: Random,
     /// The node that the operation is about, or a node of the datacenter that it is about.
     node: Rc<Node>,
+    /// It has destroyed a node, and so adds `--lost` to a command that asks for that.
+    accepts_loss: bool,
 }
 
 impl<'o> Operator<'o> {
     pub fn new(cluster: &'o Cluster, workloads: &'o Workloads, mut random: Random) -> Self {
-        Self { cluster, workloads, node: Rc::clone(pick(&mut random, &cluster.nodes())), random }
+        Self { cluster, workloads, node: Rc::clone(pick(&mut random, &cluster.nodes())), random, accepts_loss: false }
     }
 
     /// `pause` is the time between the steps of the operation.
@@ -64,6 +67,8 @@ impl<'o> Operator<'o> {
             Operation::ReplaceNode => Box::pin(self.replace_running_node()).await,
             Operation::DestroyOne => Box::pin(self.destroy_one(pause)).await,
             Operation::GiveUpIntact => Box::pin(self.give_up_intact()).await,
+            Operation::RestartWhenAllowed => Box::pin(self.restart_when_allowed()).await,
+            Operation::StartWithWrongDate => start_with_wrong_date(cluster, pause, &mut self.random).await,
             Operation::RemoveNode => {
                 self.run(None, &format!("node remove {name}")).await?;
                 cluster.retire(&[node]).await
@@ -81,7 +86,7 @@ impl<'o> Operator<'o> {
                 self.replace_disk(DiskChange::Restore, pause).await
             }
             Operation::AddDatacenter => {
-                let is_free = cluster.settings.origin == Origin::Server && self.random.chance(500);
+                let is_free = cluster.settings.named_code().is_none() && self.random.chance(500);
                 let nodes = if is_free { self.random.between(1, 3) } else { cluster.settings.nodes };
                 let racks = cluster.settings.racks.min(nodes);
                 let name = format!("dc-n{}", cluster.new_number());
@@ -116,6 +121,7 @@ impl<'o> Operator<'o> {
             Operation::RebuildDatacenter => {
                 self.destroy().await?;
                 self.change_disks(&self.inside(), DiskChange::Wipe).await?;
+                self.keep_only_keys()?;
                 sleep(pause).await;
                 cluster.release(&self.inside());
                 Ok(())
@@ -199,6 +205,20 @@ impl<'o> Operator<'o> {
         }
     }
 
+    /// Often leaves a wiped server only its CA and its secrets, which is all that docs/one-node.md says to keep.
+    fn keep_only_keys(&mut self) -> Result<()> {
+        for node in self.inside() {
+            let Some(directory) = node.machine.server.as_ref().filter(|_| self.random.chance(500)) else { continue };
+            self.cluster.note(format!("{} has only its keys left", node.machine.name));
+            self.cluster.journal.count("fault OnlyKeysLeft");
+            std::fs::remove_file(node.machine.home.join("node.toml"))?;
+            std::fs::remove_dir_all(node.machine.home.join("tls"))?;
+            ServerDirectory::open(directory, &ServerOptions::default())?;
+            self.cluster.configure(&node.machine)?;
+        }
+        Ok(())
+    }
+
     fn is_possible(&self, operation: Operation) -> bool {
         let (cluster, has_others) = (self.cluster, !self.outside().is_empty());
         // What a datacenter has inherited from one that is gone may be on a single disk.
@@ -206,7 +226,9 @@ impl<'o> Operator<'o> {
         let has_disks = cluster.testbed.simulator().is_some();
         match operation {
             Operation::AddNode | Operation::AddDatacenter => cluster.nodes().len() < NODES_MAX,
-            Operation::RemoveNode | Operation::DrainNode => self.inside().len() >= 3,
+            Operation::RemoveNode => self.inside().len() >= if cluster.may_be_weakened() { 3 } else { 2 },
+            Operation::DrainNode | Operation::RestartWhenAllowed => self.inside().len() >= 3,
+            Operation::StartWithWrongDate => has_disks && !has_others,
             Operation::ReplaceLostNode | Operation::RestoreOldDisk => self.inside().len() >= 3 && survives_lost_disk,
             Operation::Grow => true,
             Operation::ReplaceNode => cluster.settings.named_code().is_none() || self.inside().len() >= 3,
@@ -254,6 +276,7 @@ impl<'o> Operator<'o> {
     }
 
     async fn run(&mut self, node: Option<&Node>, line: &str) -> Result<()> {
+        let accepts_loss = self.accepts_loss;
         let (cluster, random, mut line) = (self.cluster, &mut self.random, line.to_owned());
         let attempt = async || {
             let limit = Duration::from_millis(if random.chance(300) { 5 << random.below(12) } else { 200_000 });
@@ -262,6 +285,9 @@ impl<'o> Operator<'o> {
             let outcome = outcome.unwrap_or_else(|_| Err(format!("`{line}` is interrupted after {limit:?}")));
             cluster.note(outcome.as_ref().map_or_else(String::clone, |_| format!("`{line}` has succeeded")));
             if let Err(output) = &outcome {
+                if accepts_loss && output.contains("accept the loss with --lost") {
+                    line += " --lost";
+                }
                 transitions::widen_classes(cluster, node, output).await;
                 if has_got_a_layout(cluster, node, output).await {
                     return Ok(());
@@ -346,7 +372,7 @@ impl<'o> Operator<'o> {
     /// If every datacenter is to keep a copy, a new one must have the older objects once the status is well (C25).
     async fn read_alone(&self, name: &str) -> Result<()> {
         let (cluster, mut new) = (self.cluster, self.cluster.nodes());
-        if cluster.settings.named_code().is_some_and(|code| code[0] + 1 < cluster.settings.datacenters) {
+        if cluster.settings.named_code().is_some_and(|code| code[0] + 1 < cluster.datacenters().len() as u64) {
             return Ok(());
         }
         new.retain(|node| node.datacenter.name == name);

@@ -121,6 +121,8 @@ pub enum Operation {
     ReplaceNode,
     DestroyOne,
     GiveUpIntact,
+    RestartWhenAllowed,
+    StartWithWrongDate,
 }
 
 impl Operation {
@@ -141,7 +143,7 @@ impl Operation {
     /// Operations that affect each other. A seed takes its operations from one group, or from all.
     const GROUPS: [&[Self]; 8] = [
         Self::RESIZING,
-        &[Self::GiveUpIntact, Self::ReplaceNode, Self::DestroyOne],
+        &[Self::GiveUpIntact, Self::ReplaceNode, Self::DestroyOne, Self::RestartWhenAllowed, Self::StartWithWrongDate],
         &[
             Self::AddNode,
             Self::RemoveNode,
@@ -182,6 +184,7 @@ impl Operation {
                 | Self::LoseTwoNodes
                 | Self::RecoverMajority
                 | Self::GiveUpIntact
+                | Self::StartWithWrongDate
         )
     }
 
@@ -236,6 +239,8 @@ pub struct Settings {
     /// The nodes and the racks of each datacenter.
     pub nodes: u64,
     pub racks: u64,
+    /// The disks that the first node has before it gets data, as a server with that many directories.
+    pub first_disks: u64,
     /// Nothing is set but durations: no partitions, no cache, no class and no layout.
     pub is_plain: bool,
     pub partitions: u64,
@@ -325,6 +330,7 @@ impl Settings {
             datacenters,
             nodes,
             racks: *pick(random, &[1, 1, nodes.min(2), nodes]),
+            first_disks: if is_server { *pick(random, &[1, 1, 2, 4]) } else { 1 },
             is_plain,
             partitions,
             distance_ms,
@@ -366,11 +372,14 @@ impl Settings {
         let remote_copies = self.remote_copies(self.datacenters);
         match operation {
             Operation::UseClass | Operation::NameDatacenters if self.is_plain => false,
+            Operation::RestartWhenAllowed => self.nodes >= 3,
+            Operation::StartWithWrongDate => self.datacenters == 1,
             Operation::Grow => self.origin == Origin::Server,
             Operation::DestroyOne => self.named_code().is_none(),
             Operation::ReplaceNode => self.named_code().is_none() || self.nodes >= 3,
             Operation::AddNode | Operation::AddDatacenter => self.datacenters * self.nodes <= 6,
-            Operation::RemoveNode | Operation::DrainNode => self.nodes >= 3,
+            Operation::RemoveNode => self.nodes >= 3 || self.named_code().is_none(),
+            Operation::DrainNode => self.nodes >= 3,
             Operation::ReplaceLostNode | Operation::RestoreOldDisk => self.nodes >= 3 && local_copies > 1,
             Operation::FlipBit | Operation::LoseDisk => local_copies > 1,
             Operation::Upgrade | Operation::RotateSecret | Operation::ChangeRemote | Operation::ChangeBackups => true,
@@ -473,7 +482,9 @@ impl Plan {
             if let Some(change) = change.filter(|_| is_resized && is_safe_by_default && random.chance(500)) {
                 // It waits for the change, and so it meets the first green status after it.
                 let begins = change.begins + Duration::from_millis(100);
-                plan.add(Action::Operator(Operation::DestroyOne), begins, change.lasts, random.next_u64());
+                let restarts = plan.settings.nodes >= 3 && random.chance(200);
+                let next = if restarts { Operation::RestartWhenAllowed } else { Operation::DestroyOne };
+                plan.add(Action::Operator(next), begins, change.lasts, random.next_u64());
             }
             // Most bugs need requests just before a fault or an operation, and during it.
             for step in plan.rounds[round as usize].clone() {
@@ -541,6 +552,9 @@ impl fmt::Display for Plan {
             if *origin == Origin::Server { "server" } else { "init" },
             self.settings.storage_options()
         )?;
+        if self.settings.first_disks > 1 {
+            write!(out, ", {} disks", self.settings.first_disks)?;
+        }
         options.iter().try_for_each(|(section, key, value)| write!(out, ", {section}.{key} = {value}"))?;
         for (round, steps) in self.rounds.iter().enumerate() {
             write!(out, "\nround {}:", round + 1)?;

@@ -8,6 +8,7 @@ use meridian_env::Random;
 use tokio::time::sleep;
 
 use crate::cluster::Cluster;
+use crate::data_disks::DataDisks;
 use crate::faults::{inject, stop_for};
 use crate::journal::{Journal, Violation};
 use crate::operators::{Operator, safe_datacenters};
@@ -66,6 +67,9 @@ async fn exercise(cluster: &Cluster, plan: &Plan, script: Option<Script>) -> Res
         }
     }
     cluster.settle().await?;
+    for _ in 1..plan.settings.first_disks {
+        DataDisks(cluster, &cluster.nodes()[0]).add().await?;
+    }
     let kinds = plan.steps().filter_map(|step| if let Action::Client(kind) = step.action { Some(kind) } else { None });
     let workloads = Workloads::create(cluster, kinds).await?;
     cluster.settle().await?;

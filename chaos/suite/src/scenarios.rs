@@ -101,7 +101,17 @@ pub fn all() -> Vec<Scenario> {
 fn shape(datacenters: u64, nodes: u64) -> Settings {
     let origin = Origin::Code([datacenters - 1, 0, u64::from(nodes > 1)]);
     let options = Settings::SHORT_WAITS.into();
-    Settings { origin, datacenters, nodes, racks: 1, is_plain: false, partitions: 1, distance_ms: 5, options }
+    Settings {
+        origin,
+        datacenters,
+        nodes,
+        racks: 1,
+        first_disks: 1,
+        is_plain: false,
+        partitions: 1,
+        distance_ms: 5,
+        options,
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The checker of `commands-ask-first`. An operator tries to give up a node or a disk that is intact but absent, and
 //! leaves out the option that accepts a loss. The command may refuse. If it acts, every object must still be readable.
+//! Another operator asks `node can-stop` before each restart.
 
 use std::rc::Rc;
 
@@ -44,6 +45,31 @@ impl Operator<'_> {
         }
         let after = format!("`{line}` was run");
         archive.expect(cluster, &self.inside()[0], "commands-ask-first", &after, |_| true).await
+    }
+
+    /// Restarts the nodes of a datacenter, each as soon as `node can-stop` allows it. Unless that names something that
+    /// will be interrupted, the others must serve without the node.
+    pub(super) async fn restart_when_allowed(&mut self) -> Result<()> {
+        let cluster = self.cluster;
+        let archive = &self.workloads.archive;
+        let site = self.inside();
+        for (node, sibling) in site.iter().zip(site.iter().cycle().skip(1)) {
+            let line = format!("node can-stop {}", node.machine.name);
+            let ask = async || {
+                let verdict = cluster.command_json(sibling, &line).await;
+                if verdict["can_stop"] == true { Ok(verdict) } else { Err(format!("`{line}`: {verdict}")) }
+            };
+            let verdict = cluster.eventually("C17", "", ask).await?;
+            let stopped = std::slice::from_ref(node);
+            cluster.hold(stopped, Stop::Clean).await?;
+            if verdict["interrupts"].as_array().is_none_or(Vec::is_empty) {
+                let after = format!("`{line}` has agreed");
+                archive.expect_write(cluster, sibling, "C29", &after).await?;
+                archive.expect(cluster, sibling, "C29", &after, |_| true).await?;
+            }
+            cluster.release(stopped);
+        }
+        Ok(())
     }
 
     /// Runs a command once, and returns whether it has succeeded.

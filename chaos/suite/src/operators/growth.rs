@@ -57,6 +57,7 @@ impl Operator<'_> {
 
     /// Replaces a node that is destroyed.
     pub(super) async fn replace_lost(&mut self, lost: &Node) -> Result<()> {
+        self.accepts_loss = true;
         self.add(&format!("node replace {} {}", lost.machine.name, self.new_node_name())).await
     }
 }

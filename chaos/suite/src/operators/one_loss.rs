@@ -25,9 +25,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Part {
     Everything,
-    /// The disk of the data directory.
+    /// The disk of the data directory, and the machine stops.
     MetadataDisk,
-    DataDisk(String),
+    /// It fails while the node runs.
+    Disk(String),
 }
 
 impl Operator<'_> {
@@ -67,15 +68,7 @@ impl Operator<'_> {
             sleep(pause).await;
             self.run(None, &recovery_command(&reader, std::slice::from_ref(&victim))).await?;
         } else if site.len() >= 3 {
-            let write = async || {
-                let response = archive.add_witness(cluster, &reader).await;
-                response
-                    .call
-                    .is_done()
-                    .then_some(())
-                    .ok_or_else(|| format!("{loss}, and a write gets {}", response.summary()))
-            };
-            cluster.eventually(RULE, "", write).await?;
+            archive.expect_write(cluster, &reader, RULE, &loss).await?;
         }
         if let Some(cut) = cut {
             let is_own = |item: &Kept| item.datacenter.as_ref() == Some(&victim.datacenter.name);
@@ -83,14 +76,13 @@ impl Operator<'_> {
             cluster.heal_links(cut)?;
         }
         archive.expect(cluster, &reader, RULE, &loss, |_| true).await?;
-        if let Part::DataDisk(path) = &part {
-            DataDisks(cluster, &victim).add().await?;
-            DataDisks(cluster, &victim).give_up(path).await?;
-        } else if is_node_lost {
+        if is_node_lost {
             sleep((destroyed + DETECTION_TIME).saturating_sub(cluster.now())).await;
-            self.replace_lost(&victim).await?;
+            return self.replace_lost(&victim).await;
         }
-        Ok(())
+        let data_directory = victim.machine.home.join("data").display().to_string();
+        DataDisks(cluster, &victim).add().await?;
+        DataDisks(cluster, &victim).give_up(if let Part::Disk(path) = &part { path } else { &data_directory }).await
     }
 
     /// The only node of a datacenter first gets a second disk, unless it has one. `None` if the testbed has no disks.
@@ -105,8 +97,8 @@ impl Operator<'_> {
         if is_alone && paths.len() < 2 {
             paths.push(disks.add().await?);
         }
-        paths.retain(|path| !path.ends_with("/data"));
-        let parts: Vec<Part> = paths.into_iter().map(Part::DataDisk).chain([Part::MetadataDisk]).collect();
+        paths.retain(|path| is_alone || !path.ends_with("/data"));
+        let parts: Vec<Part> = paths.into_iter().map(Part::Disk).chain([Part::MetadataDisk]).collect();
         Ok(Some(pick(&mut self.random, &parts).clone()))
     }
 
@@ -131,10 +123,10 @@ impl Operator<'_> {
         cluster.journal.count(match part {
             Part::Everything => "destroyed node",
             Part::MetadataDisk => "destroyed metadata disk",
-            Part::DataDisk(_) => "destroyed data disk",
+            Part::Disk(_) => "destroyed disk of a running node",
         });
         match part {
-            Part::DataDisk(path) => DataDisks(cluster, &self.node).unplug(path).await.map(|()| false),
+            Part::Disk(path) => DataDisks(cluster, &self.node).unplug(path).await.map(|()| false),
             Part::MetadataDisk if is_alone => {
                 self.change_disks(victim, DiskChange::WipeDataDirectory).await.map(|()| false)
             }

@@ -4,7 +4,7 @@
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use futures::future::LocalBoxFuture;
 use meridian_env::disk::SimulatedFileSystem;
 use meridian_env::{FileSystem, Random};
 use meridian_server::config::NodeConfig;
-use meridian_server::node::{ProcessMemory, RunningNode};
+use meridian_server::node::{ProcessMemory, RunningNode, await_introduction};
 use meridian_server::setup::single_node::{ServerDirectory, ServerOptions};
 use meridian_simulator::{Ending, Link, Simulator};
 use tokio::sync::Notify;
@@ -61,7 +61,14 @@ impl Testbed for Simulated {
     fn start<'t>(&'t self, machine: &'t Machine) -> LocalBoxFuture<'t, Result<()>> {
         Box::pin(async move {
             let config = match &machine.server {
-                Some(directory) => ServerDirectory::open(directory, &ServerOptions::default())?.config,
+                Some(path) => match ServerDirectory::open(path, &ServerOptions::default())? {
+                    directory if directory.awaits_cluster => {
+                        let process = learn_cluster(directory, path.clone());
+                        self.simulator.start(machine.number, Box::pin(process)).await;
+                        return Ok(());
+                    }
+                    directory => directory.config,
+                },
                 None => NodeConfig::load(&machine.home.join("node.toml"))?,
             };
             // A crashed node may have leaked the file, and with it the lock.
@@ -163,6 +170,12 @@ impl Testbed for Simulated {
     fn simulator(&self) -> Option<&Simulator> {
         Some(&self.simulator)
     }
+}
+
+/// The process of a server that has only its keys left. It ends when a peer has completed its directory.
+async fn learn_cluster(directory: ServerDirectory, path: PathBuf) {
+    let said = await_introduction(&directory.config).await;
+    said.and_then(|said| directory.adopt(&path, &said)).expect("a server returns from its keys");
 }
 
 /// Prints the logs of all simulated nodes. It draws no random numbers, so a seed runs the same with and without it.

@@ -93,8 +93,18 @@ impl Inventory {
         Ok(())
     }
 
+    /// Like `expect`, for one write.
+    pub async fn expect_write(&self, cluster: &Cluster, node: &Node, check: &str, after: &str) -> Result<()> {
+        let write = async || {
+            let response = self.add_witness(cluster, node).await;
+            let failure = || format!("{after}, and a write gets {}", response.summary());
+            response.call.is_done().then_some(()).ok_or_else(failure)
+        };
+        cluster.eventually(check, "", write).await
+    }
+
     /// Writes an object whose bytes can be found on the disks, because they are in a volume and can't be compressed.
-    pub async fn add_witness(&self, cluster: &Cluster, node: &Node) -> Response {
+    async fn add_witness(&self, cluster: &Cluster, node: &Node) -> Response {
         let value = cluster.unused_value((WITNESS_BYTES_MIN..).step_by(2));
         self.put(cluster, node, format!("/archive/{:07}", value.0), value).await
     }
