@@ -218,10 +218,10 @@ pub struct Check {
     pub age_ms: Option<u64>,
 }
 
-/// A limit of the hardware, which no repair ends. It changes no exit code. Field names are part of the API.
+/// A limit of the hardware, or a date that is in doubt. It changes no exit code. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Notice {
-    /// `one-disk` or `shared-drive`.
+    /// `one-disk`, `shared-drive` or `date-skipped`.
     pub id: String,
     pub datacenter: String,
     pub text: String,

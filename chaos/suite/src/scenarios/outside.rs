@@ -32,6 +32,7 @@ pub fn all() -> Vec<Scenario> {
     vec![
         scenario!(idle_remote_fails, shape(2, 3)),
         scenario!(idle_source_of_an_import_fails, shape(1, 1)),
+        scenario!(skipped_date_is_a_notice, shape(1, 1)),
         scenario!(receivers_fail, shape(1, 1)),
         scenario!(requests_for_one_key_fail, shape(2, 3)),
         scenario!(requests_for_a_bucket_without_its_home_fail, shape(2, 1)),
@@ -89,6 +90,19 @@ async fn idle_source_of_an_import_fails(scene: Scene<'_>) -> Result<()> {
     scene.raises("dc-a", &["source-fails"], scene.testbed.start(&source.machine)).await?;
     scene.run("dc-a", "import resume old").await?;
     super::imports::cut_over(scene, "dc-a", &source).await
+}
+
+async fn skipped_date_is_a_notice(scene: Scene<'_>) -> Result<()> {
+    const STEP_MS: i64 = 600_000;
+    let has_notice = |status: &serde_json::Value| !row(&status["notices"], "id", "date-skipped").is_null();
+    scene.begin().await?;
+    scene.kill("dc-a").await?;
+    scene.jump("dc-a", STEP_MS);
+    scene.start("dc-a");
+    scene.shown("dc-a", "status", has_notice).await?;
+    scene.run("dc-a", "status").await?;
+    scene.jump("dc-a", -STEP_MS);
+    scene.shown("dc-a", "status", |status| status["notices"].is_array() && !has_notice(status)).await.map(drop)
 }
 
 /// Responds to every request with `status`.

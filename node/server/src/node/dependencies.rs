@@ -9,12 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use meridian_admin_api::Notice;
 use meridian_backup::watched_remotes;
 use meridian_env::{ClockError, HybridClock};
 use meridian_import::Imports;
 use meridian_maintenance::CheckKind;
 use meridian_object::Objects;
 use meridian_outside::{Dependency, DependencyKind, Pace, Watched};
+use meridian_types::short_duration;
 use meridian_workers::{Next, WorkError, Worker, Workers};
 use tokio::time::{Instant, timeout};
 
@@ -167,6 +169,21 @@ fn probe_certificates(ports: &ClientPorts, now_unix_ms: u64) -> Result<(), Strin
     lifetimes.sort_by_key(|(_, lifetime)| lifetime.ends_unix_ms);
     let problem = lifetimes.iter().find_map(|(name, it)| Some(format!("{name} {}", it.problem(now_unix_ms)?)));
     problem.map_or(Ok(()), Err)
+}
+
+/// A date that has skipped ahead is no check, because a cluster that was off for a weekend has one too.
+pub(super) fn notice_of_date(view: &View) -> Option<Notice> {
+    let doubt = view.storage.clock.doubt()?;
+    Some(Notice {
+        id: "date-skipped".to_owned(),
+        datacenter: view.config.datacenter.name.to_string(),
+        text: format!(
+            "the date is {} ahead of the last one that the cluster knew, so nothing expires by it for {}",
+            short_duration(doubt.ahead_ms),
+            short_duration(doubt.trusted_in_ms)
+        ),
+        next_step: "if the date is wrong, correct the clock before then".to_owned(),
+    })
 }
 
 fn probe_clock(clock: &HybridClock) -> Result<(), String> {

@@ -239,7 +239,7 @@ impl NodeView for View {
             node: self.config.member.name.to_string(),
             readiness,
             checks,
-            notices: Vec::new(),
+            notices: Vec::from_iter(super::dependencies::notice_of_date(self)),
             control_leader: self.control.leader().map(|(node, _)| node.0),
             nodes,
             partitions,

@@ -41,7 +41,8 @@ impl SiteHealth {
             let text = format!("SEGMENTS MISSING: {segments}");
             checks.push(CheckKind::SegmentsMissing.of("", text, "see `meridian volume status`"));
         }
-        let notices = notices(&status.datacenter, survey.node_count(), &status.disks.nodes);
+        let mut notices = notices(&status.datacenter, survey.node_count(), &status.disks.nodes);
+        notices.extend(status.notices.iter().cloned());
         Self { checks, notices, silence: None }
     }
 }
