@@ -8,6 +8,7 @@ mod clocks;
 mod datacenters;
 mod disks;
 mod drives;
+mod founding;
 mod history;
 mod imports;
 mod kinds;
@@ -73,6 +74,7 @@ pub fn all() -> Vec<Scenario> {
         backups::all,
         classes::all,
         drives::all,
+        founding::all,
         history::all,
         imports::all,
         kinds::all,

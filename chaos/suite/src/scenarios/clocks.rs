@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use meridian_env::{Clock, SystemClock};
 use meridian_simulator::{ClockFault, Link};
 
@@ -28,7 +28,15 @@ pub fn all() -> Vec<Scenario> {
         scenario!(time_server_a_year_ahead, shape(2, 3), UnconfirmedTimeTrusted),
         scenario!(start_minutes_ahead_during_a_cut, shape(2, 1)),
         scenario!(writes_after_a_start_hours_ahead, shape(2, 3)),
-        scenario!(writes_after_a_start_of_the_only_node_a_year_ahead, shape(1, 1)),
+        scenario!(start_of_the_only_node_a_year_ahead, shape(1, 1), UnconfirmedTimeTrusted),
+        scenario!(start_of_the_only_site_a_year_ahead, shape(1, 3), UnconfirmedTimeTrusted),
+        scenario!(start_of_the_only_node_a_year_behind, shape(1, 1)),
+        scenario!(jump_of_the_only_node, shape(1, 1), UnconfirmedTimeTrusted),
+        scenario!(jump_of_the_only_site, shape(1, 3), UnconfirmedTimeTrusted),
+        scenario!(writes_after_a_start_of_the_only_node_a_year_ahead, shape(1, 1), UnconfirmedTimeTrusted),
+        scenario!(writes_after_a_start_of_the_only_site_a_year_ahead, shape(1, 3), UnconfirmedTimeTrusted),
+        scenario!(only_node_after_a_year, shape(1, 1).with("timing", "date_probation_ms_max", 120_000)),
+        scenario!(only_site_after_a_year, shape(1, 3).with("timing", "date_probation_ms_max", 120_000)),
         scenario!(start_after_a_month, shape(2, 1)),
         scenario!(one_fast_clock_of_three, shape(1, 3).groups(4)),
         scenario!(write_after_a_read_from_a_fast_clock, shape(2, 1), RemoteStampNotMerged, WallClockWins),
@@ -160,10 +168,148 @@ async fn writes_after_a_start_hours_ahead(scene: Scene<'_>) -> Result<()> {
     follow_the_advice(scene, "dc-a,dc-b").await
 }
 
+/// What a date can take from a cluster of one datacenter.
+struct Dated {
+    /// They read an object, a blob, the past in a window, a scheduled snapshot, an upload and a locked version.
+    reads: Vec<Request>,
+    /// It deletes the locked version.
+    delete: Request,
+}
+
+impl Dated {
+    async fn write(scene: Scene<'_>) -> Result<Self> {
+        let mut reads = Vec::from(begin_with_expiring_data(scene).await?);
+        let now = || jiff::Timestamp::from_millisecond(SystemClock::new().wall().unix_ms() as i64);
+
+        scene.insist("dc-a", Request::s3("PUT", "/past")).await?;
+        scene.run("dc-a", "bucket set past --history 30d").await?;
+        scene.insist("dc-a", Request::s3("PUT", "/past/key").body(vec![7; SIZES.start])).await?;
+        pass(2).await;
+        reads.push(Request::s3("GET", format!("/past--at-{}/key", now()?.strftime("%Y%m%dt%H%M%Sz"))));
+        pass(2).await;
+        scene.insist("dc-a", Request::s3("DELETE", "/past/key")).await?;
+
+        scene.run("dc-a", "snapshot schedule bucket --every 1d --keep 7").await?;
+        let listed = scene.shown("dc-a", "snapshot list bucket", |it| it["holds"][0]["name"].is_string()).await?;
+        let name = listed["holds"][0]["name"].as_str().context("a name")?;
+        reads.push(Request::s3("GET", format!("/bucket--at-{name}/key")));
+
+        let abort = "<AbortIncompleteMultipartUpload><DaysAfterInitiation>1000</DaysAfterInitiation>\
+            </AbortIncompleteMultipartUpload>";
+        let rule = RULE.replace("<Expiration><Days>1000</Days></Expiration>", abort);
+        scene.insist("dc-a", Request::s3("PUT", "/locked").header("x-amz-bucket-object-lock-enabled", "true")).await?;
+        scene.insist("dc-a", Request::s3("PUT", "/locked?lifecycle").document(&rule)).await?;
+        let begun = scene.insist("dc-a", Request::s3("POST", "/locked/upload?uploads")).await?;
+        let text = String::from_utf8_lossy(&begun.body).into_owned();
+        let upload = text.split("UploadId>").nth(1).context("an upload")?.trim_end_matches("</");
+        reads.push(Request::s3("GET", format!("/locked/upload?uploadId={upload}")));
+
+        let stored = scene.insist("dc-a", Request::s3("PUT", "/locked/key").body("locked")).await?;
+        let version = format!("/locked/key?versionId={}", stored.header("x-amz-version-id"));
+        let until = now()? + jiff::SignedDuration::from_hours(48);
+        let text =
+            format!("<Retention><Mode>COMPLIANCE</Mode><RetainUntilDate>{until:.0}</RetainUntilDate></Retention>");
+        scene.insist("dc-a", Request::s3("PUT", format!("{version}&retention")).document(&text)).await?;
+        reads.push(Request::s3("GET", version.clone()));
+        Ok(Self { reads, delete: Request::s3("DELETE", version) })
+    }
+
+    /// Nothing is gone, also after reclaim has had its time, and writes work without an operator.
+    async fn check(self, scene: Scene<'_>) -> Result<()> {
+        scene.insist("dc-a", put("afterwards", 3)).await?;
+        pass(60).await;
+        for read in self.reads {
+            scene.insist("dc-a", read).await?;
+        }
+        scene.call("dc-a", self.delete, 403).await.map(drop)
+    }
+}
+
+/// Restarts dc-a with a clock that is `ms` ahead of the one before.
+async fn start_with_a_step(scene: Scene<'_>, ms: i64) -> Result<()> {
+    scene.kill("dc-a").await?;
+    scene.jump("dc-a", ms);
+    scene.start("dc-a");
+    Ok(())
+}
+
+/// A write of now has the date as its time.
+async fn check_stamped_now(scene: Scene<'_>, key: &str) -> Result<()> {
+    let response = scene.insist("dc-a", request("HEAD", key)).await?;
+    let modified = jiff::fmt::rfc2822::parse(&response.header("last-modified"))?.timestamp().as_millisecond();
+    let off_ms = SystemClock::new().wall().unix_ms().abs_diff(modified as u64);
+    ensure!(off_ms < 300_000, "{key} has a time that is {off_ms} ms from the date");
+    Ok(())
+}
+
+async fn one_wrong_start(scene: Scene<'_>, ms: i64) -> Result<()> {
+    let dated = Dated::write(scene).await?;
+    start_with_a_step(scene, ms).await?;
+    pass(200).await;
+    start_with_a_step(scene, -ms).await?;
+    dated.check(scene).await?;
+    check_stamped_now(scene, "afterwards").await
+}
+
+async fn start_of_the_only_node_a_year_ahead(scene: Scene<'_>) -> Result<()> {
+    one_wrong_start(scene, YEAR_MS).await
+}
+
+async fn start_of_the_only_site_a_year_ahead(scene: Scene<'_>) -> Result<()> {
+    one_wrong_start(scene, YEAR_MS).await
+}
+
+async fn start_of_the_only_node_a_year_behind(scene: Scene<'_>) -> Result<()> {
+    one_wrong_start(scene, -YEAR_MS).await
+}
+
+async fn jump_of_the_only_node(scene: Scene<'_>) -> Result<()> {
+    let dated = Dated::write(scene).await?;
+    jump_for(scene, "dc-a", 200).await;
+    dated.check(scene).await?;
+    check_stamped_now(scene, "afterwards").await
+}
+
+async fn jump_of_the_only_site(scene: Scene<'_>) -> Result<()> {
+    jump_of_the_only_node(scene).await
+}
+
+/// The clients have the wrong date too, and write.
 async fn writes_after_a_start_of_the_only_node_a_year_ahead(scene: Scene<'_>) -> Result<()> {
-    scene.begin().await?;
+    let dated = Dated::write(scene).await?;
     write_ahead(scene, YEAR_MS).await?;
-    follow_the_advice(scene, "dc-a").await
+    jump_with_clients(scene, "dc-a", YEAR_MS);
+    pass(100).await;
+    scene.call("dc-a", dated.delete.clone(), 403).await?;
+    jump_with_clients(scene, "dc-a", -YEAR_MS);
+    scene.restart("dc-a").await?;
+    dated.check(scene).await?;
+    scene.expect_all("dc-a", "ahead", SIZES).await?;
+    let refusal = scene.command(None, "dc add dc-b").await.err().unwrap_or_default();
+    ensure!(refusal.contains("timing.clock_ahead_until_s"), "{refusal}");
+    Ok(())
+}
+
+async fn writes_after_a_start_of_the_only_site_a_year_ahead(scene: Scene<'_>) -> Result<()> {
+    writes_after_a_start_of_the_only_node_a_year_ahead(scene).await
+}
+
+/// The date is right. Writes have it at once, and objects expire by it after the probation.
+async fn only_node_after_a_year(scene: Scene<'_>) -> Result<()> {
+    begin_with_expiring_data(scene).await?;
+    scene.kill("dc-a").await?;
+    jump_with_clients(scene, "dc-a", YEAR_MS);
+    scene.start("dc-a");
+    scene.insist("dc-a", put("empty", 0)).await?;
+    check_stamped_now(scene, "empty").await?;
+    scene.expect("dc-a", "key", Some(1)).await?;
+    let status = async || scene.send("dc-a", request("GET", "key")).await.status;
+    scene.until(status, |status| *status == 404).await?;
+    scene.expect("dc-a", "empty", Some(0)).await
+}
+
+async fn only_site_after_a_year(scene: Scene<'_>) -> Result<()> {
+    only_node_after_a_year(scene).await
 }
 
 /// A node can't distinguish a wrong time zone from a long stop. It serves, but lets nothing expire until another

@@ -303,9 +303,34 @@ mod tests {
         let named = DatacenterPlan { address: Some("{node}.example".into()), ..plan() };
         let entry = files.entry(&named).unwrap();
         assert_eq!(entry.nodes[0].grpc, "dc-d-1.example:9002");
-        for (nodes, racks) in [(0, 1), (NODES_MAX + 1, 1), (2, 3), (2, 2)] {
+        for (nodes, racks) in [(0, 1), (NODES_MAX + 1, 1), (2, 3)] {
             assert!(files.entry(&DatacenterPlan { nodes, racks, ..named.clone() }).is_err());
         }
+        assert!(files.entry(&DatacenterPlan { nodes: 2, racks: 2, ..named }).is_ok(), "auto suits every shape");
+    }
+
+    #[test]
+    fn a_new_datacenter_can_have_the_addresses_that_init_offers() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut files = cluster(dir.path(), "{node}.example");
+        let shared = DatacenterPlan { address: Some("one.example".into()), same_ports: true, ..plan() };
+        assert!(files.entry(&shared).unwrap_err().to_string().contains("a host of its own"));
+        let entry = files.entry(&DatacenterPlan { address: Some("{node}.example".into()), ..shared }).unwrap();
+        assert_eq!(entry.nodes[1].s3, "dc-d-2.example:9000");
+        for pair in ["dc-x-1=far.example", "dc-a-1=far.example:1", "dc-a-1"] {
+            assert!(files.reach_at(pair).is_err(), "{pair}");
+        }
+        files.reach_at("dc-a-1=far.example").unwrap();
+        let nodes = files.settings.model.datacenters[0].nodes.iter().map(entry_of).collect();
+        let others = vec![DatacenterEntry { id: 1, name: "dc-a".into(), nodes, no_copies: false }];
+        let public = "s3.{datacenter}.example".to_owned();
+        let configs = files.write(&AddedDatacenter { id: 4, changed: 1, others }, &entry, Some(&public)).unwrap();
+        assert_eq!(NodeConfig::load(&configs[0]).unwrap().others[0].nodes[0].bulk.to_string(), "far.example:9003");
+        assert_eq!(
+            read_ready(&dir.path().join("ready.json")).unwrap().datacenters[3].s3,
+            "https://s3.dc-d.example:9000"
+        );
+        assert!(!dir.path().join("dc-a/dc-a-1").join(crate::config::BOOTSTRAP_MARK).exists());
     }
 
     fn entry_of(node: &MemberSection) -> NodeEntry {
