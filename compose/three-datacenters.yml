@@ -33,6 +33,8 @@ services:
           own=/nodes/$${home##*/}
           test ! -e "$$own/ready.json" || continue
           cp -r "$$home/." "$$own"
+          # A node can't delete this mark in its read-only volume, and would still have it after the loss of its data.
+          rm -f "$$own/new-datacenter"
           cp /cluster/ready.json "$$own/ready.partial"
           chown -R 10001:10001 "$$own"
           mv "$$own/ready.partial" "$$own/ready.json"

@@ -71,6 +71,10 @@ apply_secret() {
         client-tls/cert.pem client-tls/key.pem; do
         [ ! -e "$home/$file" ] || files+=("--from-file=${file//\//.}=$home/$file")
     done
+    # The only datacenter needs this mark for its first start. Several confirm to each other that they are new.
+    if [ -e "$home/new-datacenter" ] && [ "$(grep -c '^\[\[datacenter]]' "$home/node.toml")" = 1 ]; then
+        files+=("--from-file=new-datacenter=$home/new-datacenter")
+    fi
     kubectl create secret generic "$pod" "${files[@]}" --dry-run=client -o yaml |
         kubectl apply --server-side --force-conflicts --field-manager=meridian-nodes -f - >/dev/null
     echo "Secret $pod: node $node"

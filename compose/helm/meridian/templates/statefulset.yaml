@@ -203,7 +203,7 @@ spec:
                   optional: true
                   items:
                     {{- range $file := list "node.toml" "secrets.toml" "kms.toml" "tls/ca.pem" "tls/node.pem"
-                          "tls/node.key" "client-tls/cert.pem" "client-tls/key.pem" }}
+                          "tls/node.key" "client-tls/cert.pem" "client-tls/key.pem" "new-datacenter" }}
                     - {key: {{ $file | replace "/" "." }}, path: {{ $pod }}/{{ $file }}}
                     {{- end }}
               {{- end }}
