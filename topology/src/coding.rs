@@ -142,6 +142,14 @@ impl Tolerance {
         !Planted::OldSegmentsUnused.is_enabled() && (!is_served(nodes, place) || (may_keep && is_safer))
     }
 
+    /// Whether a segment should go to `node`, which has inherited a file of it: its holder can't serve it, or is no
+    /// better place.
+    pub fn takes_back(self, nodes: &SegmentNodes, places: &[SegmentPlace], index: u8, node: NodeId) -> bool {
+        let Some(place) = places.iter().find(|it| it.index == index) else { return false };
+        let others: Vec<NodeId> = places.iter().filter(|it| it.index != index).map(|it| it.node).collect();
+        !is_served(nodes, place) || self.crowding(nodes, &others, node) <= self.crowding(nodes, &others, place.node)
+    }
+
     /// Why these places do not survive what the replica code survives (never-weaker), if they don't.
     pub fn weakness(self, nodes: &SegmentNodes, places: &[NodeId]) -> Option<String> {
         let racks = places.iter().map(|node| nodes.get(node).map(|it| &it.node.rack));

@@ -52,11 +52,11 @@ pub use groups::{
     partition_replicas_count,
 };
 pub use policy::{LocalSet, Policy};
-pub use recovery::{LogEnd, has_majority, latest_replica, needs_restart};
+pub use recovery::{LogEnd, has_all_commits, has_majority, latest_replica, needs_restart};
 pub use removal::{Site, SiteNode, datacenters_no_longer_survived};
 pub use repair::{
     Heritage, MirrorStage, RepairBudget, RepairMirror, RepairNode, RepairStage, RepairState, RepairStep, RepairVolume,
-    ReplacedFile, RunningCopy, Standing, plan_repair,
+    ReplacedFile, RunningCopy, Standing, plan_repair, plan_takeover,
 };
 pub use shape::{auto_code, check_fit, writes_without_any_node};
 pub use shortage::{Missing, Shortage, WantedFiles};

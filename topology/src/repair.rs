@@ -15,6 +15,7 @@
 //! - The same state gives the same plan.
 
 mod spares;
+mod takeover;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_types::{NodeId, Planted, ReplicaCode, VolumeId};
 
 pub use self::spares::Heritage;
+pub use self::takeover::plan_takeover;
 use crate::FileCensus;
 
 /// The health of a node, based on how long it has been missing from gossip. Each level triggers more repair work.
@@ -141,6 +143,8 @@ pub struct RepairState {
     /// A node was added and is about to start. Transfers that are not urgent wait for this node, so that data is not
     /// copied twice.
     pub awaits_node: bool,
+    /// A node is taking over the disks of a former one, and begins the transfers of their files itself.
+    pub takes_over: bool,
     pub heritage: Option<Heritage>,
 }
 
@@ -294,8 +298,11 @@ impl<'a> Planner<'a> {
                 // Without the primary, the data watermarks of other datacenters stall, so seal at once.
                 RepairStage::Open | RepairStage::Sealing if is_missed => true,
                 // Writes need all secondaries. Seal only when one of them is `Silent`, because a `Missed` node may only
-                // be restarting.
-                RepairStage::Open => secondaries.iter().any(|node| self.standing(*node) >= Standing::Silent),
+                // be restarting. An inherited file is taken only when its volume is sealed.
+                RepairStage::Open => {
+                    let least = if self.state.takes_over { Standing::Missed } else { Standing::Silent };
+                    secondaries.iter().any(|node| self.standing(*node) >= least)
+                }
                 RepairStage::Sealing => false,
             }
         };
@@ -313,6 +320,14 @@ impl<'a> Planner<'a> {
         volume.replicas.iter().any(|node| self.is_leaving(*node) || (self.is_draining(*node) && has_other_place()))
     }
 
+    /// Whether a sealed volume could be copied now.
+    fn has_source(&self, volume: &RepairVolume) -> bool {
+        let RepairStage::Sealed { size_bytes } = volume.stage else { return true };
+        volume.has_segments
+            || volume.replicas.iter().any(|node| self.is_whole(*node))
+            || self.state.elsewhere.complete_copies(volume.volume, size_bytes) > 0
+    }
+
     fn cancels(&self) -> impl Iterator<Item = RepairStep> {
         let copied = self.state.volumes.iter().filter(|volume| self.copies.contains_key(&volume.volume));
         let copied: BTreeMap<VolumeId, &RepairVolume> = copied.map(|volume| (volume.volume, volume)).collect();
@@ -321,8 +336,11 @@ impl<'a> Planner<'a> {
             let volume = copied.get(&copy.volume);
             // A transfer that balances the nodes, or that corrects the placement for the replica code, is useful even
             // if the replaced node is live.
-            let is_of_use = self.state.balances || volume.is_some_and(|volume| !self.is_met(volume));
-            (is_back && !is_of_use) || self.standing(copy.to) >= Standing::Silent || self.is_lost(copy.to)
+            let is_of_use =
+                self.state.balances || self.state.takes_over || volume.is_some_and(|volume| !self.is_met(volume));
+            // Without a source, the file on the silent target may be the last copy.
+            let is_silent = self.standing(copy.to) >= Standing::Silent && volume.is_none_or(|it| self.has_source(it));
+            (is_back && !is_of_use) || is_silent || self.is_lost(copy.to)
         };
         self.state.copies.iter().filter(cancelled).map(|copy| RepairStep::Cancel { volume: copy.volume, to: copy.to })
     }
@@ -355,8 +373,9 @@ impl<'a> Planner<'a> {
                 MirrorStage::Whole | MirrorStage::FetchedAgain => self.standing(from) == Standing::Gone || is_emptied,
             };
             // If the mirror's former node has returned, move the mirror back, because that node still has the complete
-            // file. Do not move it back during balancing, because balancing moves mirrors away on purpose.
-            let is_fetched = stage == MirrorStage::FetchedAgain && !self.state.balances;
+            // file. Do not move it back during balancing, because balancing moves mirrors away on purpose. So does a
+            // takeover.
+            let is_fetched = stage == MirrorStage::FetchedAgain && !self.state.balances && !self.state.takes_over;
             let back = former.get(&volume).copied().filter(|_| is_fetched);
             let is_free =
                 |node: &NodeId| *node != from && !self.is_to_be_dropped(volume, *node) && self.has_room(*node);

@@ -5,6 +5,7 @@
 mod mover;
 mod removal;
 mod smart;
+pub(crate) mod takeover;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -13,10 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use meridian_admin_api::{DiskAction, DiskCondition, DiskInfo, DiskListing, DiskRequest, NodeDisks, SmartReport};
+use meridian_admin_api::{
+    DiskAction, DiskCondition, DiskInfo, DiskListing, DiskRequest, InheritedFiles, NodeDisks, SmartReport,
+};
 use meridian_replication::{Local, Peers, Sibling, in_words, reason_of};
 use meridian_types::DiskId;
-use meridian_volume::{DRAINED_BY_OPERATOR, DiskStatus, SegmentName, VolumeSet};
+use meridian_volume::{DRAINED_BY_OPERATOR, DiskStatus, InheritedState, SegmentName, VolumeSet};
 use meridian_wire::call;
 use meridian_wire::replication::DisksRequest;
 use meridian_workers::Workers;
@@ -104,8 +107,22 @@ impl Disks {
             missing_volumes,
             volumes_on_one_drive,
             problem,
+            inherited: self.inherited(),
             ..NodeDisks::default()
         }
+    }
+
+    /// The disks that still have files of a former node.
+    fn inherited(&self) -> Vec<InheritedFiles> {
+        let files = self.volumes.inheritance().files();
+        let disks = if files.is_empty() { Vec::new() } else { self.volumes.data_disks().disks() };
+        let counted = disks.into_iter().map(|disk| {
+            let states = || files.iter().filter(|(file, _)| file.disk == disk.id).map(|(_, state)| *state);
+            let kept = states().filter(|state| *state == InheritedState::Kept).count() as u64;
+            let waiting = states().count() as u64 - kept;
+            InheritedFiles { path: shown(&disk.path).display().to_string(), waiting, kept }
+        });
+        counted.filter(|it| it.waiting + it.kept > 0).collect()
     }
 
     /// The volumes that a failed disk may still be needed for. A lost segment may be assigned to any node by now.
@@ -243,6 +260,12 @@ impl Disks {
         let cost = self.check_removal(id, action, dry_run).await.map_err(invalid)?;
         if dry_run {
             return Ok(cost.added_to(self.own()));
+        }
+        if action == DiskAction::Add {
+            let control = &self.local.control;
+            let is_rebuilt = control.repairs().rebuild().is_some();
+            let taken = takeover::take_over_disk(Arc::clone(&self.volumes), path.clone(), control.map(), is_rebuilt);
+            taken.await.map_err(in_words).map_err(invalid)?;
         }
         let volumes = Arc::clone(&self.volumes);
         let changed = meridian_env::spawn_blocking(move || match action {

@@ -12,6 +12,7 @@ use meridian_workers::Workers;
 
 use crate::comparison::{CompareConfig, ComparisonService, ComparisonState, ComparisonWorker, Comparisons};
 use crate::disks::Disks;
+use crate::disks::takeover::Takeover;
 use crate::health::{HealthLog, Surveys};
 use crate::layouts::Conversions;
 use crate::needle_objects::NeedleObjects;
@@ -43,6 +44,8 @@ pub struct MaintenanceConfig {
     pub sweep_marks: PathBuf,
     /// The directory with the output of `smartctl --json`.
     pub smart_reports: PathBuf,
+    /// The node has just joined without declared disks, so `disk add` may give it those of a lost node.
+    pub expects_disks: bool,
     /// A volume with fewer live bytes gets no erasure code.
     pub coded_bytes_min: u64,
     /// How long an unused object stays in a tier (remote-deletes-wait).
@@ -92,6 +95,7 @@ impl Maintenance {
         replication_service
             .serve_disks(move |change, is_whole| Box::pin(Arc::clone(&responder).respond(change, is_whole)));
         workers.spawn(crate::bucket_codes::BucketCodes::new(local));
+        Takeover::start(replication, replicas, config.expects_disks, workers);
         workers.spawn(crate::lost_volumes::LostVolumes(Arc::clone(local)));
         let conversions = Conversions::start(
             replication,

@@ -4,7 +4,7 @@
 //! - `unused_needles` deletes the bytes of failed writes and of expired blobs.
 //! - `scrub` reads all volumes again to find damage, and repairs it.
 //! - `comparison` compares rows and needles with their copies in other datacenters.
-//! - `disks` watches, drains and balances the data disks.
+//! - `disks` watches, drains and balances the data disks, and takes over those of former nodes.
 //! - `layouts` converts volumes to erasure codes and back, and rebuilds segments.
 //! - `bucket_codes` finds the volumes that a changed replica code of a bucket applies to.
 //! - `repair` shows the operator all of this work, and the copying of lost replicas.
@@ -26,6 +26,7 @@ mod scrub;
 mod unused_needles;
 
 pub use comparison::{CompareConfig, ComparisonService, Comparisons};
+pub use disks::takeover::take_over_disk;
 pub use disks::{DiskRefusal, Disks, check_disk_tag, is_disk_full};
 pub use driver::{Maintenance, MaintenanceConfig};
 pub use health::{CheckKind, HealthLog, Survey, Surveys};

@@ -49,7 +49,9 @@ impl Worker for LostVolumes {
                 used.extend(meta.query(partition, search).await?.into_iter().map(|(volume, _)| volume));
             }
             for volume in lost {
-                if !used.contains(&volume.id) {
+                // Blobs have no rows, and may return with a disk.
+                let is_awaited = volume.replicas().any(|node| control.takeovers().awaits_disks_of(node));
+                if !used.contains(&volume.id) && !is_awaited {
                     control.repairs().drop_lost_volume(volume).await?;
                     tracing::warn!(volume = %volume.id, "a volume that was lost with its nodes is dropped");
                 }

@@ -5,6 +5,7 @@ mod arrival_traces;
 mod blob_lane;
 mod delete_sets;
 mod handed_over_mirrors;
+mod inherited_mirrors;
 mod lost_stubs;
 mod metadata_lane;
 mod mirror_fetch;

@@ -21,6 +21,8 @@ use meridian_workers::Workers;
 const KEY: &str = "free_bytes";
 /// The gossip key of the number of data disks that take new files.
 const DISKS_KEY: &str = "disks";
+/// The gossip key that is 1 while the node takes over the disks of a former node, and otherwise 0.
+const TAKEOVER_KEY: &str = "takeover";
 const INTERVAL: Duration = Duration::from_secs(5);
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The announced value is rounded down to a multiple of this.
@@ -53,6 +55,7 @@ pub fn announce(workers: &Workers, gossip: &Arc<ChitchatMembership>, volumes: &A
         let (gossip, volumes) = (Arc::clone(&gossip), Arc::clone(&volumes));
         async move {
             gossip.set(DISKS_KEY, &volumes.data_disks().active_count().to_string())?;
+            gossip.set(TAKEOVER_KEY, if volumes.inheritance().is_taking_over() { "1" } else { "0" })?;
             let read = move || match for_volumes(&volumes) {
                 0 => (0, check_readable(&volumes)),
                 free => (free, Ok(())),
@@ -102,4 +105,9 @@ pub fn of(gossip: &Arc<ChitchatMembership>, node: NodeId) -> Option<u64> {
 /// The data disks that a node has announced.
 pub fn disks_of(gossip: &Arc<ChitchatMembership>, node: NodeId) -> Option<usize> {
     gossip.read_member(node, |member| member.values.get(DISKS_KEY)?.parse().ok())
+}
+
+/// Whether a node has announced that it takes over disks.
+pub fn takes_over(gossip: &Arc<ChitchatMembership>, node: NodeId) -> bool {
+    gossip.read_member(node, |member| Some(member.values.get(TAKEOVER_KEY)? == "1")) == Some(true)
 }

@@ -16,6 +16,9 @@ pub struct NodeDisks {
     pub volumes_on_one_drive: u64,
     /// Why volumes do not move between the disks as they should.
     pub problem: Option<String>,
+    /// The disks that still have files of a former node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inherited: Vec<InheritedFiles>,
     /// After a removal or its dry run: everything of which the disk may have the last copy, as text.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub losses: Vec<String>,
@@ -60,6 +63,16 @@ pub enum DiskCondition {
     Draining,
     Drained,
     Failed,
+}
+
+/// The replicas, mirrors and segments that a former node has left on one disk.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct InheritedFiles {
+    pub path: String,
+    /// They are not verified and taken over yet.
+    pub waiting: u64,
+    /// They can't be used, and stay in the folder `volumes/inherited` of the disk.
+    pub kept: u64,
 }
 
 /// A change of one disk. It may be repeated.

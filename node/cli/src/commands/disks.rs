@@ -5,7 +5,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use meridian_admin_api::{AdminApi, DiskAction, DiskCondition, DiskInfo, DiskListing, DiskRequest, NodeDisks};
+use meridian_admin_api::{
+    AdminApi, DiskAction, DiskCondition, DiskInfo, DiskListing, DiskRequest, InheritedFiles, NodeDisks,
+};
 use meridian_admin_client::AdminClient;
 use meridian_types::{short_bytes, short_duration};
 use tokio::time::Instant;
@@ -116,6 +118,18 @@ async fn list(connection: &ConnectionArgs) -> Result<ExitCode> {
             ]);
             let reason = disk.reason.as_ref().filter(|_| disk.state != DiskCondition::Failed);
             notes.extend(reason.map(|reason| format!("{} on {} gets no data: {reason}", disk.path, node.node)));
+        }
+        for InheritedFiles { path, waiting, kept } in &node.inherited {
+            let place = format!("{path} on {}", node.node);
+            if *waiting > 0 {
+                notes.push(format!("{place} has {waiting} files of a former node that are not taken over yet"));
+            }
+            if *kept > 0 {
+                notes.push(format!(
+                    "{place} has {kept} files of a former node that can't be used, for the reasons in the log; when no \
+                     data is missing, delete its folder volumes/inherited"
+                ));
+            }
         }
         notes.extend(node.problem.as_ref().map(|problem| format!("{}: {problem}", node.node)));
     }

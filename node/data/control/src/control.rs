@@ -12,6 +12,7 @@ pub(crate) mod membership;
 pub(crate) mod mirrors;
 pub(crate) mod recovery;
 mod removals;
+pub(crate) mod takeovers;
 mod twins;
 pub(crate) mod volumes;
 

@@ -28,6 +28,7 @@ pub use control::membership::{GroupInput, GroupWork};
 pub use control::mirrors::Mirroring;
 pub use control::recovery::Repairs;
 pub use control::recovery::{RepairView, SpaceView};
+pub use control::takeovers::Takeovers;
 pub use control::volumes::KEYS_IN_ROW_MAX;
 pub use placement::PLACEMENT_FREE_BYTES_MIN;
 pub use placement::codes::{Codes, ConfiguredCode, WantedCopies};
@@ -35,6 +36,7 @@ pub use placement::datacenters::{KnownDatacenters, MirrorPlan};
 pub use placement::liveness::Liveness;
 pub use repair::MissingLimits;
 pub use repair::round::RepairRound;
+pub use repair::takeover::{MirroredVolume, Verdict};
 pub use state::changes::RegistryCursor;
 pub use state::cluster_map::{DatacenterMap, MapNode, NodeAddresses, NodeState, cluster_maps};
 pub use state::command::{

@@ -12,6 +12,7 @@ pub(crate) mod datacenters;
 pub(crate) mod liveness;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -62,6 +63,8 @@ pub(crate) struct PlacementView {
     classes: OnceLock<ClassSource>,
     /// The nodes that have been silent for `MissingLimits::repair_after`.
     away: Mutex<BTreeSet<NodeId>>,
+    /// The data disks of lost nodes may be about to return.
+    awaits_disks: AtomicBool,
 }
 
 impl PlacementView {
@@ -77,7 +80,19 @@ impl PlacementView {
         let known = KnownDatacenters { all: members.clone(), members, ..KnownDatacenters::default() };
         let datacenters = RwLock::new(Arc::new(known));
         let (suspects, classes, away) = Default::default();
-        Self { datacenter, node, configured, first_nodes, liveness, replicas, suspects, datacenters, classes, away }
+        Self {
+            datacenter,
+            node,
+            configured,
+            first_nodes,
+            liveness,
+            replicas,
+            suspects,
+            datacenters,
+            classes,
+            away,
+            awaits_disks: AtomicBool::new(false),
+        }
     }
 
     pub(crate) fn datacenter(&self) -> DatacenterId {
@@ -97,6 +112,17 @@ impl PlacementView {
         !self.is_live(node)
             && self.away.lock().contains(&node)
             && !meridian_types::Planted::MetadataStaysAsItIs.is_enabled()
+    }
+
+    /// Whether a lost node had data disks that a new node may be about to take over.
+    pub(crate) fn awaits_disks_of(&self, registry: &Registry, node: NodeId) -> bool {
+        self.awaits_disks.load(Ordering::Relaxed)
+            && registry.lost_nodes.contains(&node)
+            && registry.disks.contains_key(&node)
+    }
+
+    pub(crate) fn set_awaits_disks(&self, awaits: bool) {
+        self.awaits_disks.store(awaits, Ordering::Relaxed);
     }
 
     pub(crate) fn set_away(&self, nodes: BTreeSet<NodeId>) {

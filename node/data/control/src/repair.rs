@@ -12,6 +12,7 @@ pub(crate) mod local;
 pub(crate) mod missing_nodes;
 pub(crate) mod round;
 pub(crate) mod segments;
+pub(crate) mod takeover;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,11 +22,12 @@ use meridian_topology::{
     Heritage, MirrorStage, RepairBudget, RepairMirror, RepairNode, RepairStage, RepairState, RepairStep, RepairVolume,
     RunningCopy, Standing, plan_repair,
 };
-use meridian_types::{NodeId, ReplicaCode, Timestamp, VolumeId};
+use meridian_types::{DatacenterId, NodeId, ReplicaCode, Timestamp, VolumeId};
 use tokio::time::Instant;
 
 use self::idle::{IdlePlan, SMALL_REGISTRY_MAX};
 use self::missing_nodes::MissingNodes;
+use self::takeover::DiskWait;
 use crate::placement::codes::{Codes, WantedCopies};
 use crate::placement::{PLACEMENT_FREE_BYTES_MIN, PlacementView};
 use crate::proposing::Proposing;
@@ -71,6 +73,7 @@ pub(crate) struct RepairPlanner {
     writable: Arc<Writable>,
     /// How long each node has been missing from gossip.
     missing: MissingNodes,
+    disk_wait: DiskWait,
     idle: IdlePlan,
 }
 
@@ -81,7 +84,15 @@ impl RepairPlanner {
         placement: Arc<PlacementView>,
         writable: Arc<Writable>,
     ) -> Self {
-        Self { limits, proposing, placement, writable, missing: MissingNodes::default(), idle: IdlePlan::default() }
+        Self {
+            limits,
+            proposing,
+            placement,
+            writable,
+            missing: MissingNodes::default(),
+            disk_wait: DiskWait::default(),
+            idle: IdlePlan::default(),
+        }
     }
 
     /// Records which nodes are live according to gossip. Every node does this, so that a newly elected leader already
@@ -91,6 +102,9 @@ impl RepairPlanner {
         let others = registry.nodes.iter().map(|node| node.id).filter(|node| *node != self.proposing.node());
         let now = Instant::now();
         self.missing.listen(others.clone(), self.placement.liveness(), now);
+        let takes_over = registry.nodes.iter().any(|node| self.placement.liveness().takes_over(node.id));
+        self.disk_wait.listen(has_joining_node(&registry, self.placement.datacenter()), takes_over, now);
+        self.placement.set_awaits_disks(self.disk_wait.awaits_disks(now));
         self.placement
             .set_away(others.filter(|node| self.missing.lasts(*node, self.limits.repair_after, now)).collect());
     }
@@ -236,9 +250,10 @@ impl RepairPlanner {
         let is_complete = present.all(|node| self.placement.is_live(node.id));
         let (missing, now) = (&mut self.missing, Instant::now());
         let map = registry.maps.get(&self.placement.datacenter());
-        let is_joining = map.is_some_and(|map| map.nodes.iter().any(|node| node.state == NodeState::Joining));
+        let is_joining = has_joining_node(registry, self.placement.datacenter());
+        let takes_over = self.disk_wait.takes_over(now);
         let is_complete = missing.is_complete_for(BALANCE_AFTER, is_complete, now);
-        let awaits_node = missing.waits_for_less(JOINING_WAIT_MAX, is_joining, now);
+        let awaits_node = missing.waits_for_less(JOINING_WAIT_MAX, is_joining, now) || takes_over;
         let MissingLimits { silent_after, repair_after } = self.limits;
         let standing = |node: NodeId| {
             if self.placement.is_live(node) || !missing.is_missed(node, now) {
@@ -253,7 +268,12 @@ impl RepairPlanner {
                 Standing::Missed
             }
         };
-        let nodes = repair_nodes(registry, &self.placement, standing);
+        let mut nodes = repair_nodes(registry, &self.placement, standing);
+        // Until its disks are taken over, a lost node counts as one that is about to return with its files.
+        for (_, node) in nodes.iter_mut().filter(|(id, _)| self.placement.awaits_disks_of(registry, **id)) {
+            node.standing = Standing::Missed;
+            node.lost = false;
+        }
         let copies = registry.copies.values();
         let replaced = registry.replaced_files.iter().map(|file| meridian_topology::ReplacedFile {
             volume: file.volume,
@@ -268,11 +288,16 @@ impl RepairPlanner {
                 .collect(),
             replaced: replaced.collect(),
             awaits_node,
+            takes_over,
             // Without a map, some nodes may not have started yet.
-            balances: map.is_some() && is_complete,
+            balances: map.is_some() && is_complete && !takes_over,
             ..RepairState::default()
         }
     }
+}
+
+fn has_joining_node(registry: &Registry, own: DatacenterId) -> bool {
+    registry.maps.get(&own).is_some_and(|map| map.nodes.iter().any(|node| node.state == NodeState::Joining))
 }
 
 /// The planner's input, the steps for replicas and mirrors, and those for segments.
@@ -329,7 +354,7 @@ fn remove_replica(
 
 /// The command that begins a copy. It names the replicas that the volume had when the copy was planned
 /// (`steps-name-their-plan`).
-fn begin_copy(
+pub(crate) fn begin_copy(
     registry: &Registry,
     volume: VolumeId,
     began: Timestamp,
@@ -365,7 +390,7 @@ fn has_caught_up(registry: &Registry, volume: VolumeId, node: NodeId) -> bool {
 
 /// Converts a volume's record for the repair planner. Returns `None` for a dropped (deleted) volume, which has no
 /// copies.
-fn repair_volume(registry: &Registry, codes: &Codes, record: &VolumeRecord) -> Option<RepairVolume> {
+pub(crate) fn repair_volume(registry: &Registry, codes: &Codes, record: &VolumeRecord) -> Option<RepairVolume> {
     let wanted = codes.wanted(record);
     let stubs = segments::wanted_stubs(registry, record.id, wanted.code);
     let may_have_changed = record.is_default || record.code.class().is_some();

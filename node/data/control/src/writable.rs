@@ -15,6 +15,7 @@
 
 pub(crate) mod committed_lengths;
 pub(crate) mod directory;
+mod inheriting;
 mod spreading;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -675,6 +676,7 @@ impl Writable {
     /// (`lost-node-seals`). The length is the end of the last needle that any mirror has. Waiting for more data would
     /// not help: none is left, and W_data is stalled until the volume is sealed.
     async fn mirrored(&self, volume: VolumeId) -> Result<u64, ControlError> {
+        self.check_no_disks_awaited(volume)?;
         let known = self.known.get().ok_or(ControlError::Stopped)?;
         let length = known.mirrored(volume).await.map_err(|reason| ControlError::Adoption { volume, reason })?;
         tracing::error!(

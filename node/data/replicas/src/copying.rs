@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use meridian_types::{NodeId, VolumeId};
+use meridian_types::{NeedleKey, NodeId, VolumeId};
 use meridian_volume::{DELETES_IN_MESSAGE_MAX, NEEDLE_SPAN_MAX, VOLUME_HEADER_SIZE, VolumeError, decode_deletes};
 use tokio::time::Instant;
 
@@ -323,28 +323,36 @@ impl Inner {
         if is_known { Ok(()) } else { Err(ReplicaError::Unreadable { volume, reason: reasons.join("; ") }) }
     }
 
+    /// One message of the deletes of a source, after its first `skip`.
+    pub(crate) async fn deletes_of(
+        &self,
+        source: Source,
+        placement: &Placement,
+        skip: usize,
+    ) -> Result<Vec<(NeedleKey, u64)>, String> {
+        let encoded = match (source, self.mirrors.get()) {
+            (Source::Node(node), _) => {
+                let limits = (DELETES_IN_MESSAGE_MAX * 16, self.config.timings.call_max);
+                let deletes = Verb::Deletes { skip: skip as u64 };
+                self.peers.request(node, placement, deletes, &[], limits).await.map_err(|error| error.to_string())
+            }
+            (Source::Mirrors, Some(mirrors)) => mirrors.deletes(placement.volume, placement.generation, skip).await,
+            (Source::Mirrors, None) => Err("no mirror can be read".to_owned()),
+            (Source::Segments, _) => {
+                let volume = placement.volume;
+                tracing::error!(%volume, "the only stub of a volume is lost; its deleted blobs may exist again");
+                return Ok(Vec::new());
+            }
+        };
+        decode_deletes(&encoded?).ok_or_else(|| format!("{source:?} sent no list of deletes"))
+    }
+
     /// Fetches and applies the deletes of one source. The inner `Result` reports a failure of the source. The outer
     /// `Result` reports a failure on this node.
     async fn take_deletes_of(&self, source: Source, placement: &Placement) -> Result<Result<(), String>, ReplicaError> {
         let mut skip = 0;
         loop {
-            let encoded = match (source, self.mirrors.get()) {
-                (Source::Node(node), _) => {
-                    let limits = (DELETES_IN_MESSAGE_MAX * 16, self.config.timings.call_max);
-                    let deletes = Verb::Deletes { skip: skip as u64 };
-                    self.peers.request(node, placement, deletes, &[], limits).await.map_err(|error| error.to_string())
-                }
-                (Source::Mirrors, Some(mirrors)) => mirrors.deletes(placement.volume, placement.generation, skip).await,
-                (Source::Mirrors, None) => Err("no mirror can be read".to_owned()),
-                (Source::Segments, _) => {
-                    let volume = placement.volume;
-                    tracing::error!(%volume, "the only stub of a volume is lost; its deleted blobs may exist again");
-                    return Ok(Ok(()));
-                }
-            };
-            let deletes = encoded
-                .and_then(|bytes| decode_deletes(&bytes).ok_or_else(|| format!("{source:?} sent no list of deletes")));
-            let deletes = match deletes {
+            let deletes = match self.deletes_of(source, placement, skip).await {
                 Ok(deletes) => deletes,
                 Err(reason) => return Ok(Err(reason)),
             };

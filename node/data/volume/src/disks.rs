@@ -151,6 +151,11 @@ impl DataDisk {
         self.directory.join(path.file_name().unwrap_or_default())
     }
 
+    /// The file that the node of this disk writes every few seconds.
+    pub(crate) fn probe(&self) -> PathBuf {
+        self.directory.join(format!("{}-probe", list::IDENTITY))
+    }
+
     pub(crate) fn marker(&self, stem: &str) -> PathBuf {
         self.directory.join(format!("{stem}{DISCARD}"))
     }

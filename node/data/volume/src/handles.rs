@@ -55,12 +55,13 @@ handle! {
         fn growing_bytes() -> u64;
         fn sealed_lengths() -> Vec<(VolumeId, FileGeneration, u64)>;
         fn replacements() -> u64 as data_disks;
-        fn has_failed_disk() -> bool as data_disks;
+        fn awaits_files() -> bool as data_disks;
         fn has_room() -> bool as data_disks;
         fn room_bytes() -> u64 as data_disks;
         fn segments() -> Vec<SegmentStatus> as segment_files;
         fn segment(name: SegmentName) -> Option<SegmentStatus> as segment_files;
         fn changed() -> watch::Receiver<u64>;
+        async fn unmirrored_replicas() -> Vec<VolumeStatus> as inheritance;
     }
 }
 

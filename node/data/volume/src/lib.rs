@@ -42,6 +42,8 @@ pub use set::data_disks::{
     DISKS_MAX, DiskSetup, DiskStatus, FIRST_RELEASE_PROBE, MetadataSetup, REPLACED_ENDING, probe_file,
 };
 pub use set::delete_sets::DeleteCount;
+pub use set::inherited::{FormerOwner, Inheritance, InheritedFile, InheritedState};
+pub use set::inherited_volume::{InheritedVolume, Witness};
 pub use set::live_needles::NeedleSum;
 pub use set::moving::DiskMove;
 pub use set::segments::SegmentFiles;

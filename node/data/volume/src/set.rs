@@ -14,6 +14,8 @@ mod creating;
 pub(crate) mod data_disks;
 pub(crate) mod delete_sets;
 mod indexes;
+pub(crate) mod inherited;
+pub(crate) mod inherited_volume;
 mod lengths;
 pub(crate) mod live_needles;
 mod loading;
@@ -83,6 +85,7 @@ pub struct VolumeSet {
     creating: creating::Creating,
     /// The disk, the stem of the files, and the reason.
     unopened: Mutex<Vec<(DiskId, String, String)>>,
+    inherited: inherited::InheritedFiles,
     pub(crate) changes: Arc<Changes>,
     segments: RwLock<BTreeMap<SegmentName, Arc<SegmentFile>>>,
     /// The directory of the stubs.
@@ -155,6 +158,7 @@ impl VolumeSet {
             slots: RwLock::default(),
             creating: creating::Creating::default(),
             unopened: Mutex::default(),
+            inherited: inherited::InheritedFiles::default(),
             changes: Arc::new(Changes::new()),
         });
         set.data_disks().load_disks()?;

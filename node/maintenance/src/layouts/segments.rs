@@ -80,8 +80,8 @@ impl Worker for SegmentKeeper {
             missing.iter().map(|(name, _)| name.volume).chain(conversions.stored_volumes()),
         );
         let due = missing.iter().chain(&moved);
-        let Some(volume) = due.clone().map(|(name, _)| name.volume).find(|it| conversions.may_try(Task::Rebuild, *it))
-        else {
+        let is_due = |it: &VolumeId| conversions.may_try(Task::Rebuild, *it) && !control.takeovers().awaits(*it);
+        let Some(volume) = due.clone().map(|(name, _)| name.volume).find(is_due) else {
             return Ok(Next::After(control.search_pause(INTERVAL)));
         };
         // A segment that can't be rebuilt must not hold up the others. They may be of the layout that replaces it.

@@ -21,6 +21,7 @@ use futures::future::join_all;
 use meridian_control::{KeptVolume, RebuildStage, kept_by_all};
 use meridian_index::CopyRow;
 use meridian_types::{Epoch, PartitionId, Planted, VolumeId};
+use meridian_volume::VolumeHeader;
 use meridian_wire::replication::MirrorsRequest;
 use meridian_workers::Health;
 use tokio::time::Instant;
@@ -66,10 +67,27 @@ impl Datacenters {
                 kept.entry(volume).or_insert(KeptVolume { volume, code, generation, epoch: Epoch(1), length, holders });
             }
         }
+        for inherited in self.inherited_volumes().await?.into_values() {
+            kept.entry(inherited.volume).or_insert(inherited);
+        }
         let kept: Vec<KeptVolume> = kept.into_values().collect();
         self.local.control.repairs().adopt_volumes(&kept).await.map_err(|error| error.to_string())?;
         tracing::warn!(volumes = kept.len(), "the volumes of this datacenter are known again");
         self.local.control.repairs().advance_rebuild(RebuildStage::Copying).await.map_err(|error| error.to_string())
+    }
+
+    /// The volumes without mirrors that the only node of this datacenter still has on its data disks.
+    async fn inherited_volumes(&self) -> Result<BTreeMap<VolumeId, KeptVolume>, String> {
+        if !self.peers.siblings().is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let files = self.local.volumes.unmirrored_replicas().await.map_err(|error| error.to_string())?;
+        let kept = files.into_iter().map(|file| {
+            let VolumeHeader { volume, generation, epoch, code } = file.header;
+            KeptVolume { volume, code, generation, epoch, length: file.durable, holders: [].into() }
+        });
+        let kept: Vec<KeptVolume> = kept.filter(|it| self.local.control.check_code(it.code).is_ok()).collect();
+        Ok(kept_by_all(&kept))
     }
 
     /// Asks `source` which mirrors of this datacenter's volumes it stores. With `fence`, it first writes or discards
@@ -156,7 +174,8 @@ impl Datacenters {
             let mirrored = kept.get(&volume.id).map_or(0, |kept| kept.length);
             let copied = volume.replicas().filter_map(|node| self.peers.length_at(node, volume.id));
             let length = copied.fold(mirrored, u64::max);
-            if Some(length) >= volume.sealed_length || !volume.replicas().all(|node| control.is_live(node)) {
+            let may_grow = control.takeovers().awaits(volume.id) || !volume.replicas().all(|it| control.is_live(it));
+            if Some(length) >= volume.sealed_length || may_grow {
                 continue;
             }
             if earlier.get(&volume.id) == Some(&length) {

@@ -250,6 +250,10 @@ async fn take_report(
     let (mut made, mut failed) = (Vec::new(), BTreeMap::new());
     for volume in volumes.iter().filter(|volume| volume.mirrored_here && lanes.local.volumes.state(volume.id).is_none())
     {
+        if lanes.local.control.takeovers().awaits(volume.id) {
+            failed.insert(volume.id, "an inherited disk may have it, and is being verified".to_owned());
+            continue;
+        }
         match create_mirror(lanes, volume).await {
             Ok(()) => made.push(volume.id),
             Err(error) => {

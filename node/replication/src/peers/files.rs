@@ -44,7 +44,7 @@ impl Peers {
     }
 
     /// Whether a node is known to have no file of a volume.
-    pub(crate) fn is_absent_at(&self, node: NodeId, volume: VolumeId) -> bool {
+    pub fn is_absent_at(&self, node: NodeId, volume: VolumeId) -> bool {
         if node == self.local.node() {
             return self.local.volumes.role(volume).is_none();
         }
@@ -212,11 +212,11 @@ impl Peers {
     /// Fails while a disk of this datacenter may return with longer mirrors than the nodes report. Call this before
     /// bytes are given up because no mirror has them (`one-adopter`).
     pub fn check_disks(&self) -> Result<(), String> {
-        let has_failed = self.local.volumes.has_failed_disk() || self.siblings.iter().any(|it| it.has_failed_disk());
+        let has_failed = self.local.volumes.awaits_files() || self.siblings.iter().any(|it| it.has_failed_disk());
         if has_failed && !Planted::FailedDiskCountsAsEmpty.is_enabled() {
             let name = &self.local.config.datacenter_name;
             return Err(format!(
-                "a failed disk in {name} may have mirrors; add it again or remove it, see `meridian disk list`"
+                "a failed disk in {name} may have mirrors, or one that is being taken over; see `meridian disk list`"
             ));
         }
         Ok(())
@@ -242,7 +242,7 @@ impl Peers {
             record.state != VolumeState::Creating && record.is_on(self.local.node()) && !record.replicas().any(is_whole)
         };
         self.local.control.volume(volume).is_some_and(is_awaited)
-            || self.is_given_up(volume.datacenter()) && self.local.volumes.has_failed_disk()
+            || self.is_given_up(volume.datacenter()) && self.local.volumes.awaits_files()
     }
 
     /// Whether a volume has a complete replica in this datacenter. An open volume has one. While a volume is being

@@ -273,7 +273,7 @@ async fn reply(volumes: &Volumes, request: &Request<Incoming>, stopping: watch::
         return refuse(StatusCode::SERVICE_UNAVAILABLE, status.message());
     }
     let needle = if let Wanted::Needle { fid, .. } | Wanted::Prefix { fid, .. } = wanted { Some(fid) } else { None };
-    let is_awaited = |fid: Fid| volumes.service.awaits_replica(fid.volume, volumes.states.has_failed_disk());
+    let is_awaited = |fid: Fid| volumes.service.awaits_replica(fid.volume, volumes.states.awaits_files());
     let read = match wanted {
         Wanted::Needle { fid, from, to } => volumes.layout.read(fid, from..to).await.map(|bytes| (bytes, None)),
         Wanted::Prefix { fid, size } => volumes.layout.read_prefix(fid, size).await.map(|(bytes, length)| {

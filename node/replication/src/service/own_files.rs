@@ -52,7 +52,7 @@ pub(super) struct Listed {
 
 /// Lists this node's files. If `sealed_known` is the token of the sealed files, those are omitted.
 pub(super) fn list_files(volumes: &VolumeStates, sealed_known: u64) -> Listed {
-    let had_failed_disk = volumes.has_failed_disk();
+    let had_failed_disk = volumes.awaits_files();
     // Read the unsealed volumes before computing the token. If a volume is sealed between these two steps, it is
     // not missed: it appears in the list, or it changes the token.
     let growing = volumes.growing_lengths();
@@ -78,7 +78,7 @@ pub(super) fn list_files(volumes: &VolumeStates, sealed_known: u64) -> Listed {
         deletes: volumes.delete_count(state.header.volume),
     };
     let files = states.iter().map(|state| (state.header.volume, file(state))).collect();
-    Listed { files, sealed_token, has_failed_disk: had_failed_disk || volumes.has_failed_disk() }
+    Listed { files, sealed_token, has_failed_disk: had_failed_disk || volumes.awaits_files() }
 }
 
 /// Identifies a list by a hash; never 0.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use meridian_control::{Control, ControlConfig, Liveness, MissingLimits, RecoveryRecord, Renewal};
+use meridian_control::{Control, ControlConfig, Liveness, MissingLimits, NodeState, RecoveryRecord, Renewal};
 use meridian_env::{HybridClock, Room};
 use meridian_gossip::{ChitchatMembership, GossipConfig, GossipError, GossipKeys, Member as GossipMember, Membership};
 use meridian_maintenance::ComparisonService;
@@ -147,6 +147,9 @@ impl Consensus {
             boot::confirm(&mut config, &mut map, links_to, clock, &mut identity, &disk, &founding, &introducer).await?;
         let config = &config;
         links.set(&config.datacenter)?;
+        storage.take_over_disks(config, map.own(), identity.bootstraps_again()).await?;
+        let is_new =
+            map.own().and_then(|own| own.node(config.member.id)).is_some_and(|it| it.state == NodeState::Joining);
         if let Some(Renewal::WentBack(incarnation)) = renewal {
             let survivor = Survivor { config: Arc::new(config.clone()), is_stopped: true, ..survivor };
             recovery::take_back_after_restore(survivor, incarnation).await?;
@@ -222,7 +225,7 @@ impl Consensus {
         }
         workers.serving.run("follow live nodes", |_| follow_liveness(gossip.watch(), control.clone()));
         workers.serving.spawn(Fitness { host: Arc::clone(&host), storage: storage.clone(), unfit_since: None });
-        let maintenance = maintenance_config(config);
+        let maintenance = maintenance_config(config, is_new);
         let identity = Arc::new(Mutex::new(identity));
         let parts = ReplicationParts { config: replication, service, tls, maintenance, comparison, identity };
         Ok((
@@ -385,6 +388,10 @@ fn liveness(config: &NodeConfig, gossip: &Arc<ChitchatMembership>) -> Liveness {
     .with_disks({
         let members = members.clone();
         move |node| free_space::disks_of(&members.upgrade()?, node)
+    })
+    .with_takeovers({
+        let members = members.clone();
+        move |node| members.upgrade().is_some_and(|gossip| free_space::takes_over(&gossip, node))
     })
     .with_free_bytes(move |node| free_space::of(&members.upgrade()?, node))
     .with_feature_levels(move |node| {

@@ -89,14 +89,16 @@ pub(super) fn peer_datacenter(datacenter: &Datacenter) -> PeerDatacenter {
     PeerDatacenter { id: datacenter.id, name: datacenter.name.clone(), nodes }
 }
 
-/// How this node verifies its volumes, and compares its data with other datacenters.
-pub(super) fn maintenance_config(config: &NodeConfig) -> MaintenanceConfig {
+/// How this node verifies its volumes, and compares its data with other datacenters. `is_new` says that it joins its
+/// datacenter with this start.
+pub(super) fn maintenance_config(config: &NodeConfig, is_new: bool) -> MaintenanceConfig {
     let period = Duration::from_secs(config.timing.verify_days * 24 * 3600);
     MaintenanceConfig {
         verification: VerifyConfig { file: config.data.join("verification"), period },
         comparison: CompareConfig { file: config.data.join("comparison"), period: COMPARISON_PERIOD },
         sweep_marks: config.data.join("sweep"),
         smart_reports: config.smart_reports.clone(),
+        expects_disks: is_new && config.disks.is_empty(),
         coded_bytes_min: config.limits.coded_kib_min.saturating_mul(1024),
         remote_delete_ms: config.timing.remote_delete_ms,
         protected_move_ms: config.timing.protected_move_ms,

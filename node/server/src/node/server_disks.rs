@@ -34,6 +34,7 @@ pub(super) fn take(server: &ServerDisks, data: &Path, volumes: &VolumeSet) -> Re
         }
         let taken = match &listed {
             Some(disk) if disk.failure.is_none() => continue,
+            None if volumes.inheritance().former_owner(path).is_ok_and(|owner| owner.is_some()) => continue,
             Some(disk) if is_empty => disks.replace_disk(disk.id),
             _ => disks.add_disk(path, None, None),
         };
@@ -92,7 +93,7 @@ impl Configuration {
                 directories.insert(disk.path.clone());
             }
         }
-        let has_files = |directory: &PathBuf| directory.join(READY).exists();
+        let has_files = |directory: &PathBuf| std::fs::read(directory.join(READY)).is_ok();
         if !has_files(root) && directories.iter().any(has_files) {
             tracing::error!(directory = %root.display(), "the configuration is gone; the node starts again");
             self.restart.send_replace(true);
@@ -112,7 +113,8 @@ impl Configuration {
         for path in replaced {
             let action = DiskAction::RemoveLost;
             // Until that is accepted, the status shows the disk as failed, and what is still missing.
-            let request = DiskRequest { node: own.node.clone(), path, action, disk_type: None, device: None };
+            let request =
+                DiskRequest { node: own.node.clone(), path, action, disk_type: None, device: None, dry_run: false };
             let _ = self.disks.change(request).await;
         }
     }

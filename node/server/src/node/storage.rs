@@ -1,9 +1,11 @@
 //! First phase of a node's start. It opens the node's clock, store and volumes, and repairs them after a crash.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Result;
+use futures::future::join_all;
+use meridian_control::DatacenterMap;
 use meridian_env::{DiskRoom, HybridClock, OnDemandFileSystem, SystemClock, local_disk, says_no_space};
 use meridian_replicator::ClockConfig;
 use meridian_store::{Store, StoreError};
@@ -60,6 +62,39 @@ impl Storage {
         clock.set_alone(ClusterMap::load(config, &store).is_ok_and(|map| map.datacenters().len() == 1));
         let volumes = open_volumes(config, Arc::clone(copies), Arc::clone(&clock)).await?;
         Ok(Self { clock, store, volumes, room, copies: Arc::clone(copies), repair_failure })
+    }
+
+    /// Takes the configured disks that have the files of a former node. Call it when the boot is confirmed: only
+    /// the other nodes know whether that node is gone for good.
+    pub async fn take_over_disks(
+        &self,
+        config: &NodeConfig,
+        map: Option<&DatacenterMap>,
+        is_rebuilt: bool,
+    ) -> Result<()> {
+        let mut paths = Vec::<PathBuf>::new();
+        if !data_files::exists(&config.data.join(DISKS_TAKEN)) {
+            paths.extend(config.disks.iter().map(|disk| PathBuf::from(&disk.path)));
+        }
+        let given = config.server.iter().flat_map(|server| &server.disks);
+        paths.extend(given.filter(|disk| !disk.is_data_directory).map(|disk| disk.path.clone()));
+        let listed = self.volumes.data_disks().disks();
+        paths.retain(|path| listed.iter().all(|disk| disk.path != *path));
+        if paths.is_empty() {
+            return Ok(());
+        }
+        let mut takeovers = Vec::new();
+        for path in &paths {
+            let volumes = Arc::clone(&self.volumes);
+            takeovers.push(meridian_maintenance::take_over_disk(volumes, path.clone(), map.cloned(), is_rebuilt));
+        }
+        let outcomes = join_all(takeovers).await;
+        for (path, outcome) in paths.iter().zip(outcomes) {
+            outcome.map_err(|reason| UsageError(format!("the disk {}: {reason}", path.display())))?;
+        }
+        let config = config.clone();
+        let storage = self.clone();
+        meridian_env::spawn_blocking(move || take_disks(&config, &storage.copies.configured, &storage.volumes)).await?
     }
 
     /// If the metadata store is damaged, returns the message for the operator.
@@ -126,15 +161,20 @@ async fn open_volumes(
     let open = move || {
         copies.resume_files().map_err(|error| first_copy_failed(&copies, error.into()))?;
         let volumes = VolumeSet::open_disks(setup, clock, options)?;
-        if let Some(server) = &config.server {
-            server_disks::take(server, &copies.configured, &volumes)?;
-        }
         if config.disks.len() > 1 || config.server.as_ref().is_some_and(|server| !server.disks.is_empty()) {
             volumes.twins().allow_shared_drives();
         }
-        take_declared_disks(&config, &copies.configured, &volumes).map(|()| volumes)
+        take_disks(&config, &copies.configured, &volumes).map(|()| volumes)
     };
     meridian_env::spawn_blocking(open).await?
+}
+
+/// Leaves out the disks with files of a former node, which `Storage::take_over_disks` takes. Blocks.
+fn take_disks(config: &NodeConfig, configured: &Path, volumes: &VolumeSet) -> Result<()> {
+    if let Some(server) = &config.server {
+        server_disks::take(server, configured, volumes)?;
+    }
+    take_declared_disks(config, configured, volumes)
 }
 
 /// Takes the disks of `node.toml` once. Later, an empty directory may be the mount point of a disk that was removed.
@@ -149,6 +189,12 @@ fn take_declared_disks(config: &NodeConfig, configured: &Path, volumes: &VolumeS
             tracing::warn!(disk.path, "a disk of node.toml is not in use: use `meridian disk add`, or remove it there");
         }
         return Ok(());
+    }
+    for disk in &config.disks {
+        let owner = volumes.inheritance().former_owner(&path_of(disk));
+        if owner.map_err(|reason| UsageError(format!("node.disks: {}: {reason}", disk.path)))?.is_some() {
+            return Ok(());
+        }
     }
     for disk in &config.disks {
         let checked = disk.disk_type.iter().try_for_each(|tag| meridian_maintenance::check_disk_tag(tag));

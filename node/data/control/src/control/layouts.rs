@@ -52,9 +52,8 @@ impl Control {
     /// As `change_layouts`.
     pub async fn report_disks(&self, (count, roomy): (u32, u32)) -> Result<(), ControlError> {
         let node: NodeId = self.inner.config.node;
-        // A node without a row counts as one disk.
-        if self.inner.proposing.registry().disks.get(&node).map_or((1, 1), |it| (it.count, it.roomy)) == (count, roomy)
-        {
+        // A node without a row counts as one disk, and as having only its data directory.
+        if self.inner.proposing.registry().disks.get(&node) == Some(&NodeDisks { node, count, roomy }) {
             return Ok(());
         }
         self.inner.proposing.commit_repair(Command::ReportDisks(NodeDisks { node, count, roomy })).await

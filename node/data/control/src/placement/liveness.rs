@@ -11,6 +11,7 @@ pub struct Liveness {
     live: Arc<dyn Fn(NodeId) -> bool + Send + Sync>,
     free_bytes: Arc<dyn Fn(NodeId) -> Option<u64> + Send + Sync>,
     disks: Arc<dyn Fn(NodeId) -> Option<usize> + Send + Sync>,
+    takeovers: Arc<dyn Fn(NodeId) -> bool + Send + Sync>,
     feature_levels: Arc<dyn Fn(NodeId) -> Option<FeatureLevel> + Send + Sync>,
 }
 
@@ -20,6 +21,7 @@ impl Liveness {
             live: Arc::new(is_live),
             free_bytes: Arc::new(|_| None),
             disks: Arc::new(|_| None),
+            takeovers: Arc::new(|_| false),
             feature_levels: Arc::new(|_| None),
         }
     }
@@ -39,6 +41,17 @@ impl Liveness {
     /// The data disks of a node that take new files; 1 until the node has reported them.
     pub fn disks(&self, node: NodeId) -> usize {
         (self.disks)(node).unwrap_or(1).clamp(1, meridian_volume::DISKS_MAX)
+    }
+
+    /// Adds whether a node reports that it is taking over the disks of a former node.
+    #[must_use]
+    pub fn with_takeovers(self, takeovers: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Self {
+        Self { takeovers: Arc::new(takeovers), ..self }
+    }
+
+    /// Whether a live node is taking over disks, or expects some.
+    pub fn takes_over(&self, node: NodeId) -> bool {
+        self.is_live(node) && (self.takeovers)(node)
     }
 
     /// Adds the feature levels that the live nodes report.

@@ -100,7 +100,7 @@ impl LocalRepair {
                 break;
             }
             let waits = self.failed.get(&volume).is_some_and(|(until, _)| now < *until);
-            if !waits && !self.running.contains_key(&volume) {
+            if !waits && !self.running.contains_key(&volume) && !self.writable.awaits_inherited(volume) {
                 let committed = registry.copies.get(&volume).filter(|copy| copy.to == node);
                 let (proposing, writable) = (Arc::clone(&self.proposing), Arc::clone(&self.writable));
                 let (replicas, holders) = (self.replicas.clone(), committed.map(|copy| copy.replicas.clone()));

@@ -45,7 +45,7 @@ pub(crate) fn wanted_stubs(registry: &Registry, volume: VolumeId, code: ReplicaC
 pub(crate) fn plan(
     registry: &Registry,
     codes: &Codes,
-    RepairState { nodes, elsewhere, balances, .. }: &RepairState,
+    RepairState { nodes, elsewhere, balances, takes_over, .. }: &RepairState,
 ) -> Vec<(VolumeId, LayoutChange)> {
     let (mut changes, mut layouts) = (Vec::new(), Vec::new());
     for (volume, record) in &registry.layouts {
@@ -69,7 +69,8 @@ pub(crate) fn plan(
                 ),
                 size_bytes: coding.segments.iter().map(|segment| segment.length).max().unwrap_or(0),
                 places: placed.places.clone(),
-                is_converting: !record.is_settled(),
+                // No segment moves to a better place while a node may have a file of it there.
+                is_converting: !record.is_settled() || *takes_over,
                 has_copy_elsewhere: elsewhere.complete_copies(*volume, coding.length) > 0,
             });
         }

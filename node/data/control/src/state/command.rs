@@ -152,6 +152,14 @@ pub enum Command {
     ShortenVolume { volume: VolumeId, length: u64 },
     /// Buckets with bytes in these volumes have got other replica codes.
     RaiseCodes(#[serde(serialize_with = "VariantSince::<2>::serialize")] Vec<RaisedCode>),
+    /// A volume was sealed without its lost replicas. It now ends at `length`, where a file that `node` has inherited
+    /// does. Refused if the volume has any other copy.
+    ExtendVolume {
+        #[serde(serialize_with = "VariantSince::<2>::serialize")]
+        volume: VolumeId,
+        node: NodeId,
+        length: u64,
+    },
 }
 
 /// More copies for a volume. See `VolumeRecord`.

@@ -251,6 +251,7 @@ impl ControlMachine {
             Command::AdoptVolumes { volumes } => rebuild::adopt(view, state, self.datacenter, volumes),
             Command::AdvanceRebuild { incarnation, to } => rebuild::advance(view, state, (incarnation, to)),
             Command::ShortenVolume { volume, length } => rebuild::shorten(view, state, volume, length),
+            Command::ExtendVolume { volume, node, length } => repair_rows::extend(view, state, volume, node, length),
             Command::Layouts(changes) => layout_rows::change_layouts(view, state, self.datacenter, changes),
             Command::ReportDisks(disks) => {
                 put(view, Row::Disks(disks));

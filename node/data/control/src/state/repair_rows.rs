@@ -18,8 +18,8 @@ use super::cluster_map;
 use super::command::{MIRRORS_IN_COMMAND_MAX, RaisedCode, Refusal, Response};
 use super::machine::{Failure, put, put_state, read_volume};
 use super::records::{
-    COPIES, ControlState, Row, VolumeRecord, VolumeState, copy_key, lost_node_key, mirror_key, node_key,
-    replaced_file_key, replaced_files_of, volume_key,
+    COPIES, ControlState, Row, VolumeRecord, VolumeState, copy_key, empty_volume_key, layouts_key, lost_node_key,
+    mirror_key, node_key, replaced_file_key, replaced_files_of, volume_key,
 };
 
 /// A sealed volume that is being copied to a node.
@@ -275,6 +275,30 @@ pub(crate) fn lose_node(
     }
     cluster_map::lose(view, own, node)?;
     put(view, Row::LostNode(node));
+    Ok(committed(view, state))
+}
+
+/// Raises the length of a sealed volume of which only `node` can have a file.
+pub(crate) fn extend(
+    view: &mut Overlay<'_>,
+    state: ControlState,
+    id: VolumeId,
+    node: NodeId,
+    length: u64,
+) -> Result<Response, Failure> {
+    let volume = read_volume(view, id)?;
+    let mut has_copies = !volume.mirrors.is_empty()
+        || !volume.filling.is_empty()
+        || Row::read(view, &layouts_key(id))?.is_some()
+        || Row::read(view, &copy_key(id))?.is_some_and(|row| !is_to(&row, node));
+    for holder in volume.replicas().filter(|holder| *holder != node) {
+        has_copies |= Row::read(view, &lost_node_key(holder))?.is_none();
+    }
+    if has_copies || volume.state != VolumeState::Sealed || volume.sealed_length >= Some(length) {
+        return Err(Refusal::StalePlan.into());
+    }
+    view.delete(empty_volume_key(id));
+    put(view, Row::Volume(VolumeRecord { sealed_length: Some(length), ..volume }));
     Ok(committed(view, state))
 }
 

@@ -140,7 +140,7 @@ impl VolumeSet {
 }
 
 impl VolumeCheck {
-    fn begin(volume: Arc<Volume>, offset: u64) -> Result<Self, VolumeError> {
+    pub(super) fn begin(volume: Arc<Volume>, offset: u64) -> Result<Self, VolumeError> {
         let mut files_restored = restore_small_files(&volume)?;
         let journal = match open_journal(&volume)? {
             Some(journal) => journal,

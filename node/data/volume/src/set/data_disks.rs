@@ -14,6 +14,7 @@ use meridian_env::{DiskError, Drives, FileSystem, entropy, says_no_space};
 use meridian_topology::APPEND_ROOM_BYTES;
 use meridian_types::{DiskId, Planted, VolumeId};
 
+use super::inherited::{InheritedState, folder_of, names_in};
 use crate::disks::DataDisk;
 use crate::disks::list::{DiskIdentity, DiskList, DiskRecord, IDENTITY};
 use crate::format::state::Phase;
@@ -40,7 +41,8 @@ pub fn probe_file(disk: &Path) -> PathBuf {
 pub struct DiskSetup {
     /// The directory of volumes inside the node's data directory. The list of disks is stored beside it.
     pub directory: PathBuf,
-    /// Names the cluster, the datacenter and the node. It is written to each disk, and must never change.
+    /// `node ID`, a space, and a text that names the datacenter and the cluster. It is written to each disk, and must
+    /// never change.
     pub owner: String,
     /// Returns a handle of the file system with a failure state of its own.
     pub new_handle: Box<dyn Fn() -> Arc<dyn FileSystem> + Send + Sync>,
@@ -100,11 +102,11 @@ impl DiskSetup {
         self.metadata.as_ref().map_or(&self.new_handle, |metadata| &metadata.new_handle)()
     }
 
-    fn disk(&self, id: DiskId, path: Option<&Path>) -> Arc<DataDisk> {
+    pub(super) fn disk(&self, id: DiskId, path: Option<&Path>) -> Arc<DataDisk> {
         DataDisk::new(id, path.map_or_else(|| self.directory.clone(), |path| path.join(VOLUMES)), (self.new_handle)())
     }
 
-    fn identity(&self, id: DiskId) -> DiskIdentity {
+    pub(super) fn identity(&self, id: DiskId) -> DiskIdentity {
         DiskIdentity { id, owner: self.owner.clone() }
     }
 }
@@ -320,7 +322,7 @@ impl DataDisks<'_> {
         if disk.device.free_bytes(&disk.directory).is_some_and(|free| free < DISK_RESERVE_BYTES) {
             return Ok(());
         }
-        let path = disk.directory.join(format!("{IDENTITY}-probe"));
+        let path = disk.probe();
         disk.change(|| {
             let file = match disk.device.open(&path) {
                 Err(error) if error.is_not_found() => disk.device.create(&path),
@@ -344,6 +346,11 @@ impl DataDisks<'_> {
     /// Whether a disk is out of use, and may return with its files.
     pub fn has_failed_disk(&self) -> bool {
         self.table().all().any(|(_, disk)| !disk.works())
+    }
+
+    /// Whether files may still appear here: with a failed disk, or because they are inherited.
+    pub fn awaits_files(&self) -> bool {
+        self.has_failed_disk() || self.set.inheritance().awaits_any()
     }
 
     /// The disks that `probe_disk` should check regularly.
@@ -545,7 +552,15 @@ impl DataDisks<'_> {
                 Ok(disk)
             }
             None if table.disks.len() >= DISKS_MAX => Err(refused(format!("a node has at most {DISKS_MAX} disks"))),
-            None => self.initialise(&new, path).map(|()| new),
+            None if found.is_none() && !names_in(&folder_of(&new))?.is_empty() => {
+                Err(refused("it has files in volumes/inherited; a new disk must be empty"))
+            }
+            None => {
+                // A disk that was taken over may have been a data directory, with other files beside the volumes.
+                self.initialise(&new, path.filter(|_| found.is_none()))?;
+                self.set.inheritance().load(&new)?;
+                Ok(new)
+            }
         }
     }
 
@@ -607,6 +622,10 @@ impl DataDisks<'_> {
             (true, false) => {
                 if record.drain.is_none() || self.set.moving.lock().is_some_and(|(_, to)| to == id) {
                     return Err(refused("it still gets files; drain it first"));
+                }
+                let inherited = self.set.inheritance().files();
+                if inherited.iter().any(|(file, state)| file.disk == id && *state != InheritedState::Kept) {
+                    return Err(refused("its inherited files are not taken over yet; see `meridian disk list`"));
                 }
                 let names = disk.device.list(&disk.directory)?;
                 let is_elsewhere = |volume| self.set.opened(volume).is_ok_and(|it| !it.disk.is_on(id));

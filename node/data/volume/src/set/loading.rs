@@ -20,6 +20,9 @@ use crate::{ReplicaRole, VolumeError, VolumeSet};
 
 impl VolumeSet {
     pub(super) fn load(&self, disk: &Arc<DataDisk>) -> Result<(), DiskError> {
+        if disk.id != STUBS {
+            self.inheritance().load(disk)?;
+        }
         for stem in disk.device.list(&disk.directory)?.iter().filter_map(|name| name.strip_suffix(DISCARD)) {
             disk.remove_marked(stem)?;
         }
@@ -112,7 +115,9 @@ impl VolumeSet {
             return used.measure();
         }
         let status = used.status();
-        let is_intact = status.damaged.is_empty() && status.durable >= other.committed();
+        // What a lost twin has beyond the seal was never acknowledged.
+        let has_all = status.durable >= other.committed() || (status.sealed && used.disk.has_lost_twin());
+        let is_intact = status.damaged.is_empty() && has_all;
         if is_intact || other.status().needles == 0 || other.disk.is_stub {
             other.disk.discard()?;
         }
@@ -127,7 +132,7 @@ pub(super) fn volume_of(name: &str) -> Option<VolumeId> {
 
 /// Returns the stems (`VOLUME-GENERATION`) of the volume files in `names`, newer generations first. The flag is true if
 /// the stem has a state file.
-fn stems(names: &[String]) -> Vec<(String, bool)> {
+pub(super) fn stems(names: &[String]) -> Vec<(String, bool)> {
     let with = |ending: &str| -> BTreeSet<&str> { names.iter().filter_map(|name| name.strip_suffix(ending)).collect() };
     let (states, data) = (with(Files::STATE), with(Files::DATA));
     let generation = |stem: &str| stem.rsplit_once('-').and_then(|(_, number)| number.parse::<u32>().ok());

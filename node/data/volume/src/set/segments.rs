@@ -68,7 +68,7 @@ impl SegmentFiles<'_> {
     }
 
     /// Uses `file`, and removes the file that it replaces.
-    fn add_segment(&self, file: SegmentFile) -> Result<(), DiskError> {
+    pub(super) fn add_segment(&self, file: SegmentFile) -> Result<(), DiskError> {
         let disk = Arc::clone(&file.disk);
         disk.largest_segment.fetch_max(file.occupied_bytes(), Ordering::Relaxed);
         let before = self.set.segments.write().insert(file.name, Arc::new(file));

@@ -271,7 +271,7 @@ fn pass_deletes(from: &Volume, to: &Volume) -> Result<(), VolumeError> {
     to.delete_all(from.deletes.read()?)
 }
 
-fn discard(volume: &Volume) -> Result<(), DiskError> {
+pub(super) fn discard(volume: &Volume) -> Result<(), DiskError> {
     volume.stop();
     volume.disk.set_closed(true);
     volume.disk.discard()
