@@ -208,6 +208,8 @@ wait_until "the lost node can be replaced" ./nodes.sh replace "$work/cluster" dc
 run_pod dc-a-2
 wait_until "the node with the empty disk is a member" is_state dc-a-2-r2 "member live"
 echo "replaced dc-a-2 by dc-a-2-r2"
+read -ra hook <<<"$(pod_spec '.containers[0].lifecycle.preStop.exec.command[*]')"
+wait_until "the hook lets a pod stop" env MERIDIAN_ENDPOINT="http://127.0.0.1:$((port_base + 1))" "${hook[@]}"
 
 ./nodes.sh remove "$work/cluster" dc-a
 stop_pod TERM dc-a-4

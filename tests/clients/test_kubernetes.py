@@ -1,6 +1,7 @@
 """`meridian operator` against a real Kubernetes API server, with the arguments and the rights that the chart gives it.
 
-No controllers of Kubernetes run, so no pod starts, and a Secret is not deleted with its owner.
+Except in the test of `meridian updater`, no controllers of Kubernetes run. So no pod starts, and a Secret is not
+deleted with its owner.
 """
 
 import base64
@@ -168,6 +169,89 @@ class Namespace:
 
     def bucket(self):
         return self.nodes.admin("GET", f"buckets/{self.name}")
+
+
+class PodAddresses(http.server.BaseHTTPRequestHandler):
+    """Stands for the DNS names of the pods: it passes `/POD/PATH` to that node."""
+
+    def do_GET(self):
+        _, pod, path = self.path.split("/", 2)
+        with contextlib.suppress(requests.ConnectionError):
+            response = requests.get(f"{self.server.nodes[pod]['rest']}/{path}", timeout=60)
+            self.send_response_only(response.status_code)
+            self.end_headers()
+            self.wfile.write(response.content)
+
+
+class Update:
+    """Runs the chart's updater with its rights, and the controllers of Kubernetes. The test acts as the kubelet."""
+
+    def __init__(self, kubernetes):
+        self.kubernetes = kubernetes
+        words = """kube-controller-manager --kubeconfig admin --controllers statefulset,disruption
+            --leader-elect=false --secure-port 0"""
+        self.kubectl("create", "serviceaccount", "default")
+        kubernetes.spawn(words.split())
+        addresses = http.server.ThreadingHTTPServer(("127.0.0.1", 0), PodAddresses)
+        addresses.nodes = kubernetes.nodes.nodes
+        threading.Thread(target=addresses.serve_forever, daemon=True).start()
+        kubernetes.stack.callback(addresses.shutdown)
+        pod = json.loads(self.kubectl("get", "deployment/store-updater", "-ojson"))["spec"]["template"]["spec"]
+        kubernetes.sign_in("updater", self.kubectl("create", "token", pod["serviceAccountName"]))
+        config = json.loads((kubernetes.directory / "updater").read_text())
+        config["contexts"][0]["context"]["namespace"] = "meridian"
+        (kubernetes.directory / "updater").write_text(json.dumps(config))
+        *arguments, _ = pod["containers"][0]["args"]
+        address = f"--address=http://127.0.0.1:{addresses.server_port}/{{pod}}"
+        kubernetes.spawn([kubernetes.nodes.program, *arguments, address], KUBECONFIG="updater")
+
+    def kubectl(self, *words):
+        return self.kubernetes.run("kubectl", "-nmeridian", *words)
+
+    def pods(self):
+        found = json.loads(self.kubectl("get", "pods", "-ojson"))["items"]
+        return {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in found}
+
+    def report(self, pod, is_ready):
+        ready = {"type": "Ready", "status": str(is_ready), "lastTransitionTime": "2021-01-04T10:00:00Z"}
+        status = {"status": {"phase": "Running", "conditions": [ready]}}
+        self.kubectl("patch", "pod", pod, "--subresource=status", "-p", json.dumps(status))
+
+    def await_log(self, text):
+        log = self.kubernetes.directory / f"{Path(self.kubernetes.nodes.program).name}.log"
+        eventually(lambda: text in log.read_text())
+
+
+def test_an_update_stops_no_second_node(tmp_path):
+    if not shutil.which("kube-controller-manager"):
+        pytest.skip("kube-controller-manager is missing: run `make operator-test`")
+    with Nodes(tmp_path, "--datacenters", 1, "--nodes", 3) as nodes, contextlib.ExitStack() as stack:
+        nodes.start()
+        update = Update(Kubernetes(tmp_path, nodes, stack))
+        eventually(lambda: len(update.pods()) == 3)
+        before = update.pods()
+
+        def replaced():
+            now = update.pods()
+            return len(now) == 3 and [pod for pod in sorted(before) if now[pod] != before[pod]]
+
+        for pod in before:
+            update.report(pod, is_ready=True)
+        # Kubernetes does not know yet that this node is down.
+        nodes.kill("dc-a-1")
+        update.kubectl("rollout", "restart", "statefulset/dc-a")
+        update.await_log("dc-a-1 is down or behind")
+        assert replaced() == []
+
+        update.report("dc-a-1", is_ready=False)
+        eventually(lambda: replaced() == ["dc-a-1"])
+        update.await_log("waits until dc-a-1 is ready")
+        nodes.start("dc-a-1")
+        update.report("dc-a-1", is_ready=True)
+        update.await_log("waits until dc-a-3 is ready")
+        eventually(lambda: replaced() == ["dc-a-1", "dc-a-3"])
+        update.report("dc-a-3", is_ready=True)
+        eventually(lambda: replaced() == sorted(before))
 
 
 @pytest.fixture(scope="module")

@@ -35,10 +35,22 @@ class Upgraded(Nodes):
         self.programs = {"old": os.environ["MERIDIAN_RELEASED_BIN"], "new": os.environ["MERIDIAN_BIN"]}
         monkeypatch.setenv("MERIDIAN_BIN", self.programs["old"])
         super().__init__(directory, "--datacenters", 2, "--nodes", 3)
+        self.upgraded = set()
+
+    def await_spare(self, name):
+        """As the guide says. Only an upgraded node of its datacenter can tell."""
+        can_tell = any(other[:4] == name[:4] for other in self.upgraded & set(self.processes))
+        self.program = self.programs["new"]
+        if can_tell:
+            assert self.cli("node", "can-stop", name, "--wait", "2m").startswith(f"{name} can be stopped")
+        else:
+            assert "0.1.0" in self.cli("node", "can-stop", name, codes=(1,))
 
     def prepare(self, name, level):
         if name in self.processes:
+            self.await_spare(name)
             release_fixture.stop(self, name)
+        self.upgraded = self.upgraded - {name} if level == RELEASED else self.upgraded | {name}
         path = self.home(name) / "node.toml"
         lines = [line for line in path.read_text().splitlines() if not line.startswith(SETTING)]
         if level == ARTIFICIAL:

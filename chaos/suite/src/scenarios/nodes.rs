@@ -316,6 +316,7 @@ async fn upgrade_all(scene: Scene<'_>) -> Result<()> {
         scene.shown(place, "status", has_levels).await.map(drop)
     };
     for (place, level) in [("dc-a-1", new), ("dc-a-2", new), ("dc-a-1", old), ("dc-a-3", new)] {
+        scene.run(place, &format!("node can-stop {place}")).await?;
         switch(place, level).await?;
         expect_levels("dc-a-1", old, old).await?;
     }

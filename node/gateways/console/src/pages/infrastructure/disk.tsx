@@ -18,6 +18,7 @@ import {
 } from "../../parts/basics";
 import { Button, Confirmation, Field, edit } from "../../parts/dialogs";
 import { Live } from "../../parts/live";
+import { noLongerSurvived } from "./membership";
 import { type Mark, type Node, SEVERITIES } from "./states";
 
 type Disk = Schema<"DiskInfo">;
@@ -63,9 +64,15 @@ function Actions({ datacenter, disks, disk, kind }: { datacenter: string; disks:
   const [{ node }, { path }] = [disks, disk];
   const open = ({ button, action, words }: Change) => {
     const isFinal = action === "remove-lost";
+    const tryRemoval = () => admin.post("disks/{datacenter}", { datacenter }, { node, path, action, dry_run: true });
     const fields = (
       <>
         <p>{effectOf(action, disk, disks)}</p>
+        {action.startsWith("remove") && (
+          <Live load={tryRemoval}>
+            {(trial) => <Facts rows={[["May lose", trial.losses?.join("; ")], noLongerSurvived(trial)]} />}
+          </Live>
+        )}
         {isFinal && <Confirmation name={node} />}
         <Command text={`meridian disk ${words} ${node} ${path}`} />
       </>

@@ -16,6 +16,12 @@ export function freeName(datacenter: string, nodes: { name: string }[]) {
   return `${datacenter}-${1 + Math.max(0, ...nodes.map((node) => Number(/-(\d+)$/.exec(node.name)?.[1] ?? 0)))}`;
 }
 
+/** A row of `Facts` for the dry run of a removal. */
+export const noLongerSurvived = (trial: { no_longer_survives?: string[] }): [string, string] => [
+  "No longer survives",
+  trial.no_longer_survives?.join("; ") ?? "",
+];
+
 export const addNode = (datacenter: string, nodes: { name: string }[]) =>
   openDialog(
     `Add a node to ${datacenter}`,
@@ -71,6 +77,7 @@ function changeDatacenter(name: string, state: string) {
             ["Writes that only it has", count(it.writes_left)],
             ["Bytes to copy", size(it.bytes_left + it.mirrored_bytes)],
             ["Waits for", it.waits_for.join("; ")],
+            noLongerSurvived(it),
           ]}
         />
         <div class="row">
@@ -90,6 +97,7 @@ function changeDatacenter(name: string, state: string) {
       ["Buckets that need another home", list(it.homes)],
       ["Disks that need a failover", list(it.vdisks)],
       ["Waits for", it.waits_for.join("; ")],
+      noLongerSurvived(it),
     ];
     report(<Facts rows={rows} />);
   };

@@ -21,7 +21,7 @@ import { Button, ClosingForm, Confirmation, edit, openDialog } from "../../parts
 import { Live } from "../../parts/live";
 import { Table } from "../../parts/table";
 import { addDisk, diskRow } from "./disk";
-import { freeName } from "./membership";
+import { freeName, noLongerSurvived } from "./membership";
 import { type Node, stateOfNode } from "./states";
 
 function drain(datacenter: string, { name, draining, bytes }: Node) {
@@ -45,15 +45,7 @@ function drain(datacenter: string, { name, draining, bytes }: Node) {
 }
 
 function DryRun({ of: it, isLost }: { of: Schema<"RemovedNode">; isLost: boolean }) {
-  const lost = it.unreadable_bytes;
-  const loss =
-    lost === null ? (
-      <Badge is="warn">unknown: a datacenter has not listed its files</Badge>
-    ) : lost ? (
-      <Badge is="bad">up to {size(lost)}</Badge>
-    ) : (
-      "nothing"
-    );
+  const loss = it.losses?.length ? it.losses.map((text) => <p class="warning">{text}</p>) : "nothing";
   const rows: [string, Child][] = [
     [
       isLost ? "Copied again" : "Moved",
@@ -62,6 +54,7 @@ function DryRun({ of: it, isLost }: { of: Schema<"RemovedNode">; isLost: boolean
     ["Takes about", span(it.seconds * 1000)],
     ["Lost for good", isLost && loss],
     ["Left without a majority", it.stopped_groups.length > 0 && <Badge is="bad">{list(it.stopped_groups)}</Badge>],
+    noLongerSurvived(it),
   ];
   return <Facts rows={rows} />;
 }
@@ -69,8 +62,10 @@ function DryRun({ of: it, isLost }: { of: Schema<"RemovedNode">; isLost: boolean
 /** The button appears only below the result of a dry run. */
 function remove(datacenter: string, node: string, removal: "leave" | "lost") {
   const [isLost, action] = removal === "lost" ? [true, "Give up"] : [false, "Remove"];
-  const send = (dry_run: boolean) =>
+  const send = (removal: Schema<"Removal">, dry_run: boolean) =>
     admin.post("datacenters/{datacenter}/remove-node", { datacenter }, { node, removal, dry_run });
+  // The button accepts a loss only if the dry run has shown one.
+  const confirmed = (trial: Schema<"RemovedNode">) => (isLost && !trial.losses?.length ? "down" : removal);
   openDialog(`${action} ${node}?`, (close) => (
     <>
       <p>
@@ -79,13 +74,13 @@ function remove(datacenter: string, node: string, removal: "leave" | "lost") {
           : "Its data moves to other nodes first."}
       </p>
       <Command text={`meridian node remove ${isLost ? "--lost " : ""}${node}`} />
-      <Live load={() => send(true)}>
+      <Live load={() => send(removal, true)}>
         {(trial) => (
           <ClosingForm
             close={close}
             action={action}
             isDangerous
-            send={() => send(false).then(() => go("infrastructure", datacenter))}
+            send={() => send(confirmed(trial), false).then(() => go("infrastructure", datacenter))}
           >
             <h3>A dry run shows</h3>
             <DryRun of={trial} isLost={isLost} />
@@ -100,6 +95,27 @@ function remove(datacenter: string, node: string, removal: "leave" | "lost") {
 function keep(datacenter: string, node: string) {
   const send = () => admin.post("datacenters/{datacenter}/remove-node", { datacenter }, { node, removal: "cancel" });
   edit(`Keep ${node}?`, <Command text={`meridian node remove --cancel ${node}`} />, "Keep it", send);
+}
+
+function checkStop(datacenter: string, node: string) {
+  const load = () => admin.get("datacenters/{datacenter}/nodes/{node}/can-stop", { datacenter, node });
+  openDialog(
+    `Can ${node} be stopped?`,
+    <>
+      <Live load={load} every={3000}>
+        {(verdict) => (
+          <Facts
+            rows={[
+              ["Now", verdict.can_stop ? <Badge is="ok">yes</Badge> : <Badge is="bad">no</Badge>],
+              ["Wait, because", verdict.waits_for.join("; ")],
+              ["While it is down", verdict.interrupts.join("; ")],
+            ]}
+          />
+        )}
+      </Live>
+      <Command text={`meridian node can-stop ${node} --wait 10m`} />
+    </>,
+  );
 }
 
 async function replace(datacenter: string, name: string) {
@@ -179,6 +195,7 @@ export const NodePage = ({ path: [datacenter, name] }: PageProps) => (
               [datacenter, address("infrastructure", datacenter)],
             ]}
           >
+            {isLive && <Button run={() => checkStop(datacenter, name)}>Can it stop?</Button>}
             <Button run={() => drain(datacenter, node)}>{node.draining ? "Use again" : "Drain"}</Button>
             <Button run={() => replace(datacenter, name)}>Replace</Button>
             {node.state === "leaving" && <Button run={() => keep(datacenter, name)}>Keep</Button>}
