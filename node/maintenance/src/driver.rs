@@ -77,7 +77,8 @@ impl Maintenance {
             checks,
             Arc::clone(&compared),
         );
-        let repair = Repair::new(local, peers, reporter, nodes, &scrub);
+        let surveys = Arc::new(Surveys { local: Arc::clone(local), reporter: Arc::clone(reporter) });
+        let repair = Repair::new(local, peers, reporter, nodes, &scrub, &surveys);
         add_to_reports(replication, Arc::clone(&reclaim), compared);
         comparison_service.set(&comparisons, inspection);
         let responder = Arc::clone(&scrub);
@@ -115,7 +116,7 @@ impl Maintenance {
             conversions,
             sweep,
             health: Arc::new(HealthLog(Arc::clone(local))),
-            surveys: Arc::new(Surveys { local: Arc::clone(local), reporter: Arc::clone(reporter) }),
+            surveys,
         }
     }
 }

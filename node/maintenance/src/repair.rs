@@ -10,9 +10,11 @@ use std::sync::Arc;
 use meridian_admin_api::{CopyProgress, RepairListing};
 use meridian_control::{NodeRecord, NodeState, VolumeRecord, VolumeState};
 use meridian_replication::{Local, Nodes, Peers, ReplicationError, Reporter, reclaim_listing};
+use meridian_topology::Missing;
 use meridian_types::NodeId;
 use meridian_volume::VOLUME_HEADER_SIZE;
 
+use crate::health::Surveys;
 use crate::scrub::Scrub;
 
 /// Lists and pauses repair.
@@ -22,6 +24,7 @@ pub struct Repair {
     reporter: Arc<Reporter>,
     nodes: Arc<Nodes>,
     scrub: Arc<Scrub>,
+    surveys: Arc<Surveys>,
 }
 
 impl Repair {
@@ -31,6 +34,7 @@ impl Repair {
         reporter: &Arc<Reporter>,
         nodes: &Arc<Nodes>,
         scrub: &Arc<Scrub>,
+        surveys: &Arc<Surveys>,
     ) -> Arc<Self> {
         Arc::new(Self {
             local: Arc::clone(local),
@@ -38,17 +42,21 @@ impl Repair {
             reporter: Arc::clone(reporter),
             nodes: Arc::clone(nodes),
             scrub: Arc::clone(scrub),
+            surveys: Arc::clone(surveys),
         })
     }
 
     pub async fn listing(&self) -> RepairListing {
-        let (report, verification) = tokio::join!(self.reporter.own_report(), self.scrub.verification());
+        let shortages = async { self.surveys.shortages(&self.reporter.own_files().await).await };
+        let (report, verification, mut short) =
+            tokio::join!(self.reporter.own_report(), self.scrub.verification(), Box::pin(shortages));
+        short.retain(|it| matches!(it.missing, Missing::Replica | Missing::FurtherCopy));
         let reclaim = reclaim_listing(&report);
         let (control, view) = (&self.local.control, self.local.control.repairs().repair());
         let nodes: BTreeMap<NodeId, NodeRecord> = control.nodes().into_iter().map(|node| (node.id, node)).collect();
         let name = |id: &NodeId| nodes.get(id).map_or_else(|| id.to_string(), |node| node.info.name.to_string());
-        let (short, now_ms) = (control.repairs().short_volumes(), self.local.clock.wall().unix_ms());
-        let missing_bytes = short.iter().map(|(volume, nodes)| size(volume) * nodes.len() as u64).sum();
+        let now_ms = self.local.clock.wall().unix_ms();
+        let missing_bytes = short.iter().map(|it| it.bytes * it.without.len().max(1) as u64).sum();
         let copies: Vec<CopyProgress> = view
             .copies
             .iter()

@@ -89,17 +89,6 @@ impl Repairs<'_> {
         }
     }
 
-    /// The volumes that have too few copies, because a replica is on a node that is lost or missing from gossip. Each
-    /// volume is returned with the list of these nodes.
-    pub fn short_volumes(&self) -> Vec<(VolumeRecord, Vec<NodeId>)> {
-        let registry = self.control.inner.proposing.registry();
-        let is_missing = |node: &NodeId| !self.control.is_live(*node) || registry.lost_nodes.contains(node);
-        let missed = |record: &VolumeRecord| record.replicas().filter(is_missing).collect::<Vec<_>>();
-        let kept = registry.volumes.iter().filter(|record| record.state != VolumeState::Dropped);
-        let with_missed = kept.map(|record| (record.clone(), missed(record)));
-        with_missed.filter(|(_, missed)| !missed.is_empty()).collect()
-    }
-
     pub fn space(&self) -> SpaceView {
         let space = &self.control.inner.space;
         SpaceView { freed_bytes: space.freed_bytes(), has_no_holes: space.has_no_holes() }
