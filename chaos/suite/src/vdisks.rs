@@ -161,11 +161,14 @@ impl TestedDisk {
 
     pub async fn restore(&self, cluster: &Cluster, host: &Host, snapshot: &str) -> Result<()> {
         let is_binding = |time: Duration| !cluster.is_near_loss(time);
+        // The repetition of a restore reports the undo of its first attempt.
+        let present = self.restoring.borrow().is_empty().then(|| self.timeline.borrow().branch(just_after(cluster)));
         let restore = self.timeline.borrow_mut().begin_restore(&self.snapshots.borrow()[snapshot], is_binding);
         self.restoring.borrow_mut().push(snapshot.to_owned());
         self.note(cluster, format!("the restore of {snapshot} begins"));
         // A repetition would hide a request that may still arrive.
-        host.admin.clone().with_timeout(Duration::ZERO).restore(&self.id, snapshot).await?;
+        let undo = host.admin.clone().with_timeout(Duration::ZERO).restore(&self.id, snapshot).await?.undo;
+        self.snapshots.borrow_mut().extend(undo.zip(present));
         self.restoring.borrow_mut().pop();
         self.timeline.borrow_mut().end_restore(restore, cluster.now());
         self.count(cluster, "restored");
@@ -184,6 +187,11 @@ impl TestedDisk {
         let snapshots = host.admin.list_vdisk_snapshots(&self.id).await?;
         if let Some(rescue) = snapshots.iter().find(|snapshot| snapshot.name.starts_with("rescue-")) {
             host.admin.detach_vdisk(&self.id, &DetachVdisk::default()).await?;
+            // `repair recover` promises the writes up to the time in the name. A lost datacenter has its own rule.
+            let promised = rescue.name.split('-').nth(1).and_then(|ms| ms.parse().ok()).context("a time")?;
+            if !cluster.is_near_loss(earliest(cluster, promised)) {
+                self.excuse_from(earliest(cluster, promised));
+            }
             host.admin.restore(&self.id, &rescue.name).await?;
             self.count(cluster, "rescued");
         }

@@ -91,6 +91,10 @@ impl Nodes {
         if mirrors > 0 {
             losses.push(format!("{mirrors} mirrors on {name} of datacenters that are unreachable or gone"));
         }
+        // Nothing here can see the disks of a node that is down, so they do not count as a copy.
+        if let Some(last) = losses.last_mut().filter(|_| control.takeovers().had_data_disks(node)) {
+            last.push_str(" (what is on intact data disks returns if the replacement takes them over)");
+        }
         losses
     }
 }
