@@ -16,6 +16,7 @@ mod large;
 mod layouts;
 mod leases;
 mod links;
+mod metadata_copies;
 mod nodes;
 mod objects;
 mod outside;
@@ -79,6 +80,7 @@ pub fn all() -> Vec<Scenario> {
         imports::all,
         kinds::all,
         layouts::all,
+        metadata_copies::all,
         objects::all,
         outside::all,
         protection::all,

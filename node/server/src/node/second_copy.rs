@@ -93,7 +93,8 @@ impl Worker for SecondCopy {
     }
 
     async fn step(&mut self) -> Result<Next, WorkError> {
-        if !self.is_replicated && self.progress == Progress::Settled && self.control.nodes().len() > 1 {
+        let has_disks = !self.storage.volumes.data_disks().probed_disks().is_empty();
+        if has_disks && !self.is_replicated && self.progress == Progress::Settled && self.control.nodes().len() > 1 {
             let reports = self.meta.group_voters(&BTreeSet::new()).await;
             let is_elsewhere = |voters: &GroupVoters| {
                 voters.sets.iter().all(|set| set.iter().any(|node| *node != self.node && voters.in_step.contains(node)))
