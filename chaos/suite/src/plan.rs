@@ -267,6 +267,10 @@ impl Settings {
         self.partitions(groups).with("cluster", "groups", groups)
     }
 
+    pub fn auto(self) -> Self {
+        Self { origin: Origin::Init, ..self }
+    }
+
     pub fn code(self, code: [u64; 3]) -> Self {
         Self { origin: Origin::Code(code), racks: if code[1] > 0 { self.nodes } else { 1 }, ..self }
     }

@@ -20,7 +20,7 @@ pub fn all() -> Vec<Scenario> {
     vec![
         scenario!(class_stays_in_its_datacenters, shape(3, 1), ClassDatacentersIgnored),
         scenario!(class_survives_a_rebuild_and_a_removal, shape(4, 1).code([1, 0, 0])),
-        scenario!(rebuild_from_a_datacenter_that_joined_later, shape(2, 1)),
+        scenario!(rebuild_from_a_datacenter_that_joined_later, shape(2, 1).auto()),
         scenario!(class_of_a_forgotten_datacenter, shape(3, 2)),
         scenario!(class_contains_the_home, shape(3, 1)),
         scenario!(class_changed_on_both_sides_of_a_cut, shape(3, 1)),

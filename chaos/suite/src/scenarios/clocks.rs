@@ -33,7 +33,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(start_of_the_only_node_a_year_behind, shape(1, 1)),
         scenario!(jump_of_the_only_node, shape(1, 1), UnconfirmedTimeTrusted),
         scenario!(jump_of_the_only_site, shape(1, 3), UnconfirmedTimeTrusted),
-        scenario!(writes_after_a_start_of_the_only_node_a_year_ahead, shape(1, 1), UnconfirmedTimeTrusted),
+        scenario!(writes_after_a_start_of_the_only_node_a_year_ahead, shape(1, 1).auto(), UnconfirmedTimeTrusted),
         scenario!(writes_after_a_start_of_the_only_site_a_year_ahead, shape(1, 3), UnconfirmedTimeTrusted),
         scenario!(only_node_after_a_year, shape(1, 1).with("timing", "date_probation_ms_max", 120_000)),
         scenario!(only_site_after_a_year, shape(1, 3).with("timing", "date_probation_ms_max", 120_000)),
@@ -236,7 +236,7 @@ async fn start_with_a_step(scene: Scene<'_>, ms: i64) -> Result<()> {
 /// A write of now has the date as its time.
 async fn check_stamped_now(scene: Scene<'_>, key: &str) -> Result<()> {
     let response = scene.insist("dc-a", request("HEAD", key)).await?;
-    let modified = jiff::fmt::rfc2822::parse(&response.header("last-modified"))?.timestamp().as_millisecond();
+    let modified = jiff::fmt::rfc2822::parse(response.header("last-modified"))?.timestamp().as_millisecond();
     let off_ms = SystemClock::new().wall().unix_ms().abs_diff(modified as u64);
     ensure!(off_ms < 300_000, "{key} has a time that is {off_ms} ms from the date");
     Ok(())
@@ -285,7 +285,7 @@ async fn writes_after_a_start_of_the_only_node_a_year_ahead(scene: Scene<'_>) ->
     scene.restart("dc-a").await?;
     dated.check(scene).await?;
     scene.expect_all("dc-a", "ahead", SIZES).await?;
-    let refusal = scene.command(None, "dc add dc-b").await.err().unwrap_or_default();
+    let refusal = scene.command(None, "dc add dc-b --nodes 2").await.err().unwrap_or_default();
     ensure!(refusal.contains("timing.clock_ahead_until_s"), "{refusal}");
     Ok(())
 }

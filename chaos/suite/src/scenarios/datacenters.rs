@@ -625,6 +625,7 @@ async fn joining_five_distant_nodes(scene: Scene<'_>) -> Result<()> {
     begin_with_objects(scene).await?;
     scene.eventually("C17", "", async || scene.command(None, "dc add dc-b --nodes 1").await).await?;
     scene.adopt_new_nodes()?;
+    scene.run("dc-a", "class set STANDARD --replication 100").await?;
     scene.settle().await?;
     scene.expect_all("dc-b", "before", SIZES).await
 }

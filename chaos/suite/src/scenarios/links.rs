@@ -234,6 +234,7 @@ async fn first_healed_link_leads_to_no_replica(scene: Scene<'_>) -> Result<()> {
     scene.begin().await?;
     scene.eventually("C17", "", async || scene.command(None, "dc add dc-b").await).await?;
     scene.adopt_new_nodes()?;
+    scene.run("dc-a", "class set STANDARD --replication 100").await?;
     scene.settle().await?;
     // Without a leader, the last replica stands still. From then on, dc-b also tries the node without one.
     scene.kill("dc-a-1,dc-a-2").await?;

@@ -28,10 +28,10 @@ pub fn all() -> Vec<Scenario> {
         scenario!(conversion_beside_full_disks, coded(1, 1), SegmentsShareDisk),
         scenario!(nodes_restarted_one_by_one, coded(2, 3)),
         scenario!(data_disk_goes_back_in_time, shape(2, 1)),
-        scenario!(third_datacenter_outlives_the_first_two, shape(2, 3), JoinerStaysEmpty),
+        scenario!(third_datacenter_outlives_the_first_two, shape(2, 3).auto(), JoinerStaysEmpty),
         scenario!(new_datacenter_replaces_a_forgotten_one, shape(3, 1)),
-        scenario!(new_writes_overtake_filling_mirrors, shape(2, 1).with("limits", "volume_size_mib", 8)),
-        scenario!(copies_are_raised_and_coded_across, coded(2, 3)),
+        scenario!(new_writes_overtake_filling_mirrors, shape(2, 1).auto().with("limits", "volume_size_mib", 8)),
+        scenario!(copies_are_raised_and_coded_across, coded(2, 3).auto()),
         scenario!(parity_returns_beside_lost_objects, coded(1, 7).code([0, 0, 0])),
         scenario!(check_is_shown_everywhere_muted_and_logged, shape(2, 3)),
     ]

@@ -26,7 +26,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(space_returns_after_the_last_hold, shape(2, 1), HoldIgnoredByReclaim),
         scenario!(snapshots_around_a_transition, shape(2, 1)),
         scenario!(snapshots_in_an_erasure_code, layouts::coded(1, 3)),
-        scenario!(snapshots_in_new_and_rebuilt_datacenters, shape(2, 1).partitions(2), CopyWithoutHistory),
+        scenario!(snapshots_in_new_and_rebuilt_datacenters, shape(2, 1).auto().partitions(2), CopyWithoutHistory),
     ]
 }
 

@@ -25,8 +25,8 @@ pub fn all() -> Vec<Scenario> {
         scenario!(lost_nodes_are_shown_until_their_objects_are_deleted, shape(1, 4).code([0, 0, 0])),
         scenario!(nodes_are_lost_while_a_mirror_fills, shape(1, 5).code([0, 0, 0])),
         scenario!(restored_node_takes_back_its_writes, shape(2, 1).partitions(2)),
-        scenario!(restored_node_that_has_missed_a_join, shape(2, 1)),
-        scenario!(recovery_from_a_survivor_that_has_missed_a_join, shape(2, 3)),
+        scenario!(restored_node_that_has_missed_a_join, shape(2, 1).auto()),
+        scenario!(recovery_from_a_survivor_that_has_missed_a_join, shape(2, 3).auto()),
         scenario!(restored_node_that_is_too_old_is_rebuilt, shape(2, 1)),
     ]
 }
