@@ -114,8 +114,11 @@ pub enum DiskAction {
 pub struct SmartReport {
     pub device: String,
     pub serial_number: Option<String>,
-    /// The drive has failed its own assessment.
+    /// The drive has failed its own assessment, and not only for trouble that can pass.
     pub predicts_failure: bool,
+    /// Trouble that the drive reports and that is no reason to drain it, such as heat.
+    #[serde(default)]
+    pub warning: Option<String>,
     /// The used share of the rated endurance. It may exceed 100.
     pub wear_percent: Option<u64>,
     /// Reallocated and pending sectors, grown defects, or media errors.

@@ -98,7 +98,7 @@ fn nodes_reach_threads_sockets_and_files_only_through_env() {
         (FILES, "node/drivers/vdisk/src/machine/"),             // images
         (FILES, "node/base/authorities"),                       // certificates
         (FILES, "node/gateways/http/listener"),                 // certificates and the access log
-        (FILES, "node/maintenance/src/disks/smart.rs"),         // sysfs, and reports that only root may write
+        (FILES, "node/maintenance/src/disks/smart.rs"),         // reports that only root may write
         (FILES, "node/metadata/store"),                         // RocksDB's files
         (FILES, "node/server"),                                 // configuration, identity and secrets
         (FILES, "proto/wire/src/tls.rs"),                       // certificates

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use meridian_admin_api::{
-    AdminApi, DiskAction, DiskCondition, DiskInfo, DiskListing, DiskRequest, InheritedFiles, NodeDisks,
+    AdminApi, DiskAction, DiskCondition, DiskInfo, DiskListing, DiskRequest, InheritedFiles, NodeDisks, SmartReport,
 };
 use meridian_admin_client::AdminClient;
 use meridian_types::{short_bytes, short_duration};
@@ -54,14 +54,24 @@ pub async fn disk(connection: &ConnectionArgs, command: DiskCommand) -> Result<E
         drain(&client, &request).await?;
     }
     let node = client.change_disk(&request).await?;
-    let added = find(&node, &request).filter(|disk| request.action == DiskAction::Add && disk.device_number.is_some());
-    let shares =
-        |other: &&DiskInfo| added.is_some_and(|it| it.device_number == other.device_number && it.path != other.path);
-    if let Some(other) = node.disks.iter().find(shares) {
-        remark(format!("warning: it is on the same file system as {}; is the disk mounted?", other.path));
+    if let Some(added) = find(&node, &request).filter(|_| request.action == DiskAction::Add) {
+        remark_on_added(&node, added);
     }
     let cost = cost(&[], &node.no_longer_survives);
     show(connection, &node, || format!("{} on {} {outcome}{cost}", request.path, request.node))
+}
+
+fn remark_on_added(node: &NodeDisks, added: &DiskInfo) {
+    let others = || node.disks.iter().filter(|other| other.path != added.path);
+    if let Some(other) = others().find(|it| it.device_number.is_some() && it.device_number == added.device_number) {
+        remark(format!("warning: it is on the same file system as {}; is the disk mounted?", other.path));
+    } else if let Some(other) = others().find(|it| it.drives.iter().any(|drive| added.drives.contains(drive))) {
+        remark(format!("warning: it is on the same drive as {}, so the two count as one disk", other.path));
+    }
+    if let Some(files) = node.inherited.iter().find(|it| it.path == added.path) {
+        let count = files.waiting;
+        remark(format!("its {count} files of a former node are verified and taken over; see `meridian disk list`"));
+    }
 }
 
 fn find<'n>(node: &'n NodeDisks, request: &DiskRequest) -> Option<&'n DiskInfo> {
@@ -113,7 +123,7 @@ async fn list(connection: &ConnectionArgs) -> Result<ExitCode> {
                 disk.volumes.to_string(),
                 short_bytes(disk.occupied_bytes),
                 disk.free_bytes.map_or_else(|| "?".to_owned(), short_bytes),
-                smart.map_or("?", |smart| if smart.predicts_failure { "FAILING" } else { "ok" }).to_owned(),
+                smart.map_or("?", assessment).to_owned(),
                 smart.and_then(|smart| smart.wear_percent).map(|wear| format!("{wear} %")).unwrap_or_default(),
             ]);
             let reason = disk.reason.as_ref().filter(|_| disk.state != DiskCondition::Failed);
@@ -138,6 +148,14 @@ async fn list(connection: &ConnectionArgs) -> Result<ExitCode> {
         say(line)?;
     }
     Ok(code)
+}
+
+fn assessment(smart: &SmartReport) -> &'static str {
+    match (smart.predicts_failure, &smart.warning) {
+        (true, _) => "FAILING",
+        (false, Some(_)) => "warning",
+        (false, None) => "ok",
+    }
 }
 
 fn warnings(listing: &DiskListing) -> Vec<String> {

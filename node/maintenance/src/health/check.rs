@@ -38,6 +38,7 @@ kinds! {
     MetadataDiskFull "metadata-disk-full" Warning "a-disk-is-full",
     DiskFailed "disk-failed" Error "a-disk-reports-errors",
     DiskFailing "disk-failing" Warning "a-disk-reports-errors",
+    DiskWarning "disk-warning" Warning "a-disk-reports-errors",
     DiskFull "disk-full" Warning "a-disk-is-full",
     DiskFillsUp "disk-fills-up" Warning "a-disk-is-full",
     WritesRefused "writes-refused" Error "a-disk-is-full",

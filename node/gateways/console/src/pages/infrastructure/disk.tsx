@@ -126,7 +126,7 @@ function use({ occupied_bytes: used, free_bytes: free }: Disk, mark: Mark) {
 }
 
 const verdictOf = (smart: Disk["smart"]) =>
-  smart && (smart.predicts_failure ? <Badge is="bad">predicts its failure</Badge> : "passed");
+  smart && (smart.predicts_failure ? <Badge is="bad">predicts its failure</Badge> : (smart.warning ?? "passed"));
 
 export function diskRow(datacenter: string, node: Node, disks: Disks, at: number) {
   const [disk, [mark]] = [disks.disks[at], node.disks[at]];
@@ -188,9 +188,8 @@ export const DiskPage = ({ path: [datacenter, name, path] }: PageProps) => (
           </>
         );
       const [disk, [mark]] = [disks.disks[at], node.disks[at]];
-      const sharing = disks.disks.filter(
-        (it) => it !== disk && it.device_number !== null && it.device_number === disk.device_number,
-      );
+      const sharing = disks.disks.filter((it) => it !== disk && it.drives?.some((id) => disk.drives?.includes(id)));
+      const inherited = disks.inherited?.find((it) => it.path === path);
       return (
         <>
           <Title text={path} trail={trail}>
@@ -206,6 +205,7 @@ export const DiskPage = ({ path: [datacenter, name, path] }: PageProps) => (
                 ["Type", disk.type],
                 ["Volumes", count(disk.volumes)],
                 ["Fails together with", sharing.map((it) => it.path).join(", ")],
+                ["Files of a former node", inherited && `${inherited.waiting} waiting, ${inherited.kept} unusable`],
               ]}
             />
           </div>

@@ -244,6 +244,12 @@ fn disks(
     for disk in disks {
         let (path, reason) = (&disk.path, disk.reason.as_deref().unwrap_or_default());
         let subject = format!("{path} on {node}");
+        if let Some((smart, warning)) = disk.smart.as_ref().and_then(|it| Some((it, it.warning.as_ref()?))) {
+            let celsius = smart.temperature_celsius.map(|it| format!(" (it has {it} °C)")).unwrap_or_default();
+            let text = format!("{subject}: the drive {} reports: {warning}{celsius}", smart.device);
+            let step = "check its cooling and its power, and see `smartctl -x`; the disk stays in use";
+            found.push(CheckKind::DiskWarning.of(&subject, text, step));
+        }
         if disk.state == DiskCondition::Failed {
             let text = format!("DISK FAILED: {subject}: {reason}. Volumes left to rebuild: {missing_volumes}");
             let step = format!(
