@@ -107,6 +107,8 @@ pub(crate) struct Network {
     pub woken: Vec<HostId>,
     /// A hash of the time, the sender and the receiver of every message.
     pub trace: u64,
+    /// The bytes of all connections to each port, in both directions.
+    pub transferred: BTreeMap<u16, u64>,
     arrivals: BTreeMap<(u64, u64), Arrival>,
     counter: u64,
     random: Random,
@@ -116,7 +118,21 @@ impl Network {
     pub fn new(seed: u64) -> Self {
         let (interfaces, owners, ports, ends, links, woken, arrivals) = Default::default();
         let random = Random::new(seed);
-        Self { now_us: 0, interfaces, owners, ports, ends, links, woken, trace: 0, arrivals, counter: 0, random }
+        let transferred = BTreeMap::new();
+        Self {
+            now_us: 0,
+            interfaces,
+            owners,
+            ports,
+            ends,
+            links,
+            woken,
+            trace: 0,
+            transferred,
+            arrivals,
+            counter: 0,
+            random,
+        }
     }
 
     /// Begins a connection, and returns the caller's end. A port without an owner refuses it.
@@ -139,6 +155,7 @@ impl Network {
         let mut length = 0;
         if let Segment::Data(bytes) = &mut segment {
             length = bytes.len();
+            *self.transferred.entry(sender.port).or_default() += length as u64;
             if self.random.chance(self.link(hosts).corrupted_per_mille) {
                 *bytes = corrupted(bytes).into();
             }

@@ -163,6 +163,11 @@ impl Simulator {
         self.network.lock().links.entry((from, to)).or_default().0 = link;
     }
 
+    /// The bytes that the connections to a port have carried so far. They differ a little between runs of one seed.
+    pub fn transferred_bytes(&self, port: u16) -> u64 {
+        self.network.lock().transferred.get(&port).copied().unwrap_or(0)
+    }
+
     /// Breaks all connections of a machine.
     pub fn reset_connections(&self, host: HostId) {
         self.network.lock().reset_all(host);

@@ -1,9 +1,11 @@
 //! Operations on the data disks of a simulated node. A disk is a directory of the machine's simulated device.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use meridian_env::disk::SimulatedFileSystem;
 use serde_json::Value as Json;
 use tokio::time::timeout;
 
@@ -75,6 +77,22 @@ impl DataDisks<'_> {
             Some(path) => Ok(path.to_owned()),
             None => self.replace_all().await,
         }
+    }
+
+    /// Puts the disks of another machine into this one, whose node has not started yet.
+    pub fn receive(self, device: Arc<SimulatedFileSystem>) -> Result<()> {
+        let simulator = self.0.testbed.simulator().context("data disks need the simulator")?;
+        simulator.replace_disk(self.1.machine.number, device);
+        Ok(())
+    }
+
+    /// Names disks in `node.toml`.
+    pub fn declare(self, paths: &[String]) -> Result<()> {
+        let disk = |path: &String| toml::Table::from_iter([("path".to_owned(), path.as_str().into())]);
+        let disks: Vec<toml::Table> = paths.iter().map(disk).collect();
+        self.1.machine.configure(|file| {
+            file["node"].as_table_mut().expect("a section").insert("disks".to_owned(), disks.into());
+        })
     }
 
     fn set_unplugged(self, path: &str, is_unplugged: bool) -> Result<()> {

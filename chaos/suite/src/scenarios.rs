@@ -27,6 +27,7 @@ mod renames;
 mod scene;
 mod small_writes;
 mod splits;
+mod takeover;
 mod tiers;
 mod transitions;
 mod twins;
@@ -92,6 +93,7 @@ pub fn all() -> Vec<Scenario> {
         renames::all,
         small_writes::all,
         splits::all,
+        takeover::all,
         tiers::all,
         transitions::all,
         twins::all,
