@@ -409,3 +409,29 @@ fn the_last_datacenter_keeps_two_files_of_what_it_has_inherited() {
     state.heritage = None;
     assert_eq!(plan(&state), [RepairStep::Drop { volume: inherited, node: first }]);
 }
+
+#[test]
+fn an_inherited_file_replaces_a_lost_replica_and_a_complete_one_only_if_it_is_intact() {
+    let mut state = live(&["a", "a", "a", "a"]);
+    let replaced = |state: &RepairState, replicas: &[u32], is_intact| match plan_takeover(
+        state,
+        &sealed(1, "001", replicas),
+        NodeId(4),
+        is_intact,
+    )? {
+        RepairStep::Copy { replaces, .. } => Some(replaces.0),
+        step => panic!("{step:?}"),
+    };
+    assert_eq!(replaced(&state, &[2, 3], true), Some(3));
+    assert_eq!(replaced(&state, &[2, 3], false), None);
+    assert_eq!(replaced(&state, &[2], false), Some(4), "it is added");
+    state.nodes.get_mut(&NodeId(1)).unwrap().lost = true;
+    assert_eq!(replaced(&state, &[1, 2], false), Some(1));
+}
+
+#[test]
+fn an_inherited_file_does_not_put_both_replicas_into_one_rack() {
+    let state = live(&["a", "b", "b"]);
+    let step = plan_takeover(&state, &sealed(1, "010", &[2, 1]), NodeId(3), true);
+    assert!(matches!(step, Some(RepairStep::Copy { replaces: NodeId(2), .. })), "{step:?}");
+}

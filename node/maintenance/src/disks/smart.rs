@@ -199,7 +199,10 @@ mod tests {
     #[test]
     fn an_ata_drive_that_fails_only_by_its_temperature_is_hot() {
         let ata = |passed: bool, failed: &[(&str, bool)]| {
-            let row = |(name, prefailure): &(&str, bool)| json!({ "name": name, "when_failed": "now", "flags": { "prefailure": prefailure } });
+            let row = |(name, prefailure): &(&str, bool)| {
+                let flags = json!({ "prefailure": prefailure });
+                json!({ "name": name, "when_failed": "now", "flags": flags })
+            };
             let table: Vec<Value> = failed.iter().map(row).collect();
             verdict(json!({ "smart_status": { "passed": passed }, "ata_smart_attributes": { "table": table } }))
         };

@@ -348,6 +348,14 @@ fn a_node_decodes_no_command_of_a_higher_feature_level() {
 }
 
 #[test]
+fn an_extension_needs_level_two() {
+    let command = Command::ExtendVolume { volume: VolumeId::from_raw(0x203).unwrap(), node: NodeId(4), length: 300 };
+    assert_eq!(hex(&command.encode()), "0d022a830404ac02f285ca3d");
+    assert_eq!(Command::decode(&command.encode(), FeatureLevel::NEWEST).as_ref(), Ok(&command));
+    assert!(Command::decode(&command.encode(), FeatureLevel::FIRST).is_err());
+}
+
+#[test]
 fn a_row_stored_under_the_wrong_key_is_refused() {
     let mut kv = MemoryKv::new();
     let (peer, watermark) = (rows()[4].clone(), rows()[3].clone());

@@ -202,3 +202,17 @@ fn moving_a_complete_mirror_keeps_the_old_file_and_does_not_delay_the_data_water
     assert!(registry.sealed_mirrors[&mirror(2)]);
     assert_eq!(registry.replaced_files.iter().map(|file| file.node).collect::<Vec<_>>(), [NodeId(1), NodeId(3)]);
 }
+
+#[test]
+fn a_volume_is_extended_only_when_all_of_its_replicas_are_lost() {
+    let mut group = Group::new();
+    let volume = group.sealed().id;
+    let extend = |length| Command::ExtendVolume { volume, node: NodeId(3), length };
+    for node in [1, 2] {
+        assert_eq!(group.apply(extend(5000)), Response::Refused(Refusal::StalePlan));
+        group.apply(Command::LoseNode { node: NodeId(node) });
+    }
+    assert_eq!(group.apply(extend(5000)), Response::RepairCommitted);
+    assert_eq!(group.apply(extend(4500)), Response::Refused(Refusal::StalePlan));
+    assert_eq!(group.registry().volume(volume).unwrap().sealed_length, Some(5000));
+}
