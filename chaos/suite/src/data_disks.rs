@@ -32,6 +32,11 @@ impl DataDisks<'_> {
         Ok(active.filter_map(|disk| disk["path"].as_str()).map(str::to_owned).collect())
     }
 
+    /// The same without the data directory.
+    pub async fn added(self) -> Result<Vec<String>> {
+        Ok(self.active().await?.into_iter().filter(|path| !path.ends_with("/data")).collect())
+    }
+
     /// Runs each `disk VERB NODE PATH` until the disk at `path` has `state`. `None` means that it is not listed.
     async fn reach(self, path: &str, state: Option<&str>, commands: &[(&str, &str)]) -> Result<()> {
         let Self(cluster, node) = self;

@@ -119,8 +119,9 @@ impl<'o> Operator<'o> {
                 self.move_home(&survivor).await
             }
             Operation::RebuildDatacenter => {
+                let change = self.choose_what_to_wipe().await?;
                 self.destroy().await?;
-                self.change_disks(&self.inside(), DiskChange::Wipe).await?;
+                self.change_disks(&self.inside(), change).await?;
                 self.keep_only_keys()?;
                 sleep(pause).await;
                 cluster.release(&self.inside());
@@ -203,6 +204,19 @@ impl<'o> Operator<'o> {
         while self.node.datacenter.safe_until.get().is_zero() && self.cluster.now() < until {
             sleep(Duration::from_secs(1)).await;
         }
+    }
+
+    /// Sometimes the data disks of several nodes outlive their data directories. The nodes are to take them back.
+    async fn choose_what_to_wipe(&mut self) -> Result<DiskChange> {
+        if self.inside().len() == 1 || self.cluster.testbed.simulator().is_none() || self.random.chance(600) {
+            return Ok(DiskChange::Wipe);
+        }
+        for node in self.inside() {
+            let disks = DataDisks(self.cluster, &node);
+            disks.fullest().await?;
+            disks.declare(&disks.added().await?)?;
+        }
+        Ok(DiskChange::WipeDataDirectory)
     }
 
     /// Often leaves a wiped server only its CA and its secrets, which is all that docs/one-node.md says to keep.

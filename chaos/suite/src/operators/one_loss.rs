@@ -6,7 +6,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use tokio::time::sleep;
 
 use super::{DETECTION_TIME, Operator};
@@ -43,6 +43,7 @@ impl Operator<'_> {
         let victim = Rc::clone(&self.node);
         let site = self.inside();
         let Some(part) = self.choose_part().await? else { return Ok(()) };
+        let left = if part == Part::MetadataDisk { DataDisks(cluster, &victim).added().await? } else { Vec::new() };
         let asked = Rc::clone(pick(&mut self.random, &site));
         // If it never is, the end of the round finds that.
         if !self.becomes_green(&asked).await {
@@ -78,23 +79,42 @@ impl Operator<'_> {
         archive.expect(cluster, &reader, RULE, &loss, |_| true).await?;
         if is_node_lost {
             sleep((destroyed + DETECTION_TIME).saturating_sub(cluster.now())).await;
-            return self.replace_lost(&victim).await;
+            self.replace_lost(&victim).await?;
+            return self.pass_on(&victim, &left).await;
         }
         let data_directory = victim.machine.home.join("data").display().to_string();
         DataDisks(cluster, &victim).add().await?;
         DataDisks(cluster, &victim).give_up(if let Part::Disk(path) = &part { path } else { &data_directory }).await
     }
 
-    /// The only node of a datacenter first gets a second disk, unless it has one. `None` if the testbed has no disks.
+    /// Puts the data disks at `paths` of a lost node into the newest machine, whose node has not started yet.
+    async fn pass_on(&mut self, lost: &Node, paths: &[String]) -> Result<()> {
+        let cluster = self.cluster;
+        let Some(simulator) = cluster.testbed.simulator().filter(|_| !paths.is_empty()) else { return Ok(()) };
+        let heir = cluster.nodes().pop().context("a replacement")?;
+        let disks = DataDisks(cluster, &heir);
+        cluster.journal.count("operator TakeOverDisks");
+        cluster.note(format!("{} gets the disks {paths:?}", heir.machine.name));
+        disks.receive(simulator.disk(lost.machine.number).duplicate())?;
+        if self.random.chance(500) {
+            return disks.declare(paths);
+        }
+        for path in paths {
+            disks.activate(path).await?;
+        }
+        Ok(())
+    }
+
+    /// A node that is to lose a disk first gets a second one, unless it has one. `None` if the testbed has no disks.
     async fn choose_part(&mut self) -> Result<Option<Part>> {
         let cluster = self.cluster;
         let is_alone = self.inside().len() == 1;
-        if cluster.testbed.simulator().is_none() || (!is_alone && self.random.chance(600)) {
+        if cluster.testbed.simulator().is_none() || (!is_alone && self.random.chance(400)) {
             return Ok((!is_alone).then_some(Part::Everything));
         }
         let disks = DataDisks(cluster, &self.node);
         let mut paths = disks.active().await?;
-        if is_alone && paths.len() < 2 {
+        if paths.len() < 2 {
             paths.push(disks.add().await?);
         }
         paths.retain(|path| is_alone || !path.ends_with("/data"));
