@@ -5,6 +5,7 @@ mod audit;
 mod backups;
 mod classes;
 mod clocks;
+mod codes;
 mod datacenters;
 mod disks;
 mod drives;
@@ -75,6 +76,7 @@ pub fn all() -> Vec<Scenario> {
         audit::all,
         backups::all,
         classes::all,
+        codes::all,
         drives::all,
         founding::all,
         history::all,
