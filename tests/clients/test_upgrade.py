@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import json
 import os
 import random
 import re
@@ -284,3 +285,35 @@ def test_a_link_that_large_settings_have_stopped_continues_after_the_upgrade(nod
     with pytest.raises(ClientError, match="NoSuchCORSConfiguration"):
         s3.get_bucket_cors(Bucket="site")
     release_fixture.run(nodes, "replication verify --now")
+
+
+@pytest.mark.parametrize(
+    "founders, options, code, replicas",
+    [(1, [], "auto", 2), (2, ["--replication", "000"], "000", 1)],
+    ids=["chosen", "named"],
+)
+def test_only_a_code_that_the_release_chose_becomes_auto(tmp_path, monkeypatch, founders, options, code, replicas):
+    program = os.environ["MERIDIAN_BIN"]
+    monkeypatch.setenv("MERIDIAN_BIN", os.environ["MERIDIAN_RELEASED_BIN"])
+    with Nodes(tmp_path, "--datacenters", 1, "--nodes", founders, *options) as nodes:
+        nodes.start()
+        nodes.client().create_bucket(Bucket="photos")
+        nodes.client().put_object(Bucket="photos", Key="old", Body=os.urandom(100_000))
+        for name in SITE_A[founders:]:
+            eventually(lambda name=name: "error" not in nodes.cli("node", "add", name, codes=(0, 1, 2)))
+            nodes.nodes[name] = {"rest": f"http://127.0.0.1:{nodes.port_base + 10 * SITE_A.index(name) + 1}"}
+            nodes.start(name)
+        nodes.program = program
+        for name in reversed(SITE_A):
+            nodes.kill(name)
+            nodes.start(name)
+
+        def copies():
+            volumes = json.loads(nodes.cli("volume", "list", "--json"))
+            return sum(bool(copy["live_bytes"]) for volume in volumes for copy in volume["copies"])
+
+        eventually(lambda: nodes.admin("GET", "status").json()["feature_level"] == NEWEST)
+        eventually(lambda: "No health check" in nodes.cli("status", codes=(0, 1)) and copies() == replicas)
+        for name in SITE_A:
+            (standard,) = nodes.admin("GET", "classes", node=name).json()
+            assert standard["replication"] == code, name
