@@ -70,8 +70,8 @@ pub struct VolumeSet {
     storing: Mutex<()>,
     /// Held while a disk is added or removed.
     commanding: Mutex<()>,
-    /// The volume that is moving, and its new disk.
-    moving: Mutex<Option<(VolumeId, DiskId)>>,
+    /// The volumes that are moving, with their new disks. There are several only if a move hangs on a failed disk.
+    moving: Mutex<BTreeMap<VolumeId, DiskId>>,
     /// A volume that is about to be created, and the disk that it is for.
     wanted_disk: Mutex<Option<(VolumeId, DiskId)>>,
     replacements: AtomicU64,

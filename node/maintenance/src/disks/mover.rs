@@ -1,7 +1,8 @@
 //! Moves volumes between the disks of this node, one at a time, to drain and to balance them. It also makes and removes
 //! the twins of volumes.
 //!
-//! Invariants: nothing moves while repair is paused. A volume that can't move does not hold up the others.
+//! Invariants: nothing moves while repair is paused. A volume that can't move does not hold up the others, even if
+//! a disk hangs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,12 +57,33 @@ pub(super) async fn run(disks: Arc<Disks>, health: Health) {
             continue;
         };
         let volume = step.volume();
-        if let Err(error) = take(&disks, step).await
+        let outcome = tokio::select! {
+            biased;
+            outcome = take(&disks, step) => outcome,
+            () = one_of_its_disks_fails(&disks, step) => {
+                Err(VolumeError::DiskRefused("a disk has failed meanwhile".to_owned()))
+            }
+        };
+        if let Err(error) = outcome
             && disks.volumes.role(volume).is_some()
         {
             tracing::warn!(%volume, %error, "a volume was not moved to another disk");
             health.failed(&error);
             failed.insert(volume, (Instant::now(), error.to_string()));
+        }
+    }
+}
+
+async fn one_of_its_disks_fails(disks: &Disks, step: DiskStep) {
+    let mut used = disks.volumes.data_disks().disks_of(step.volume());
+    if let DiskStep::Move { to, .. } | DiskStep::Copy { to, .. } = step {
+        used.push(to);
+    }
+    loop {
+        sleep(INTERVAL).await;
+        let working = disks.volumes.data_disks().probed_disks();
+        if used.iter().any(|disk| !working.contains(disk)) {
+            return;
         }
     }
 }

@@ -620,7 +620,7 @@ impl DataDisks<'_> {
             (false, false) => return Err(refused("it has failed; add it again, or give up its files with --lost")),
             (true, true) => return Err(refused("it works; remove it without --lost")),
             (true, false) => {
-                if record.drain.is_none() || self.set.moving.lock().is_some_and(|(_, to)| to == id) {
+                if record.drain.is_none() || self.set.moving.lock().values().any(|to| *to == id) {
                     return Err(refused("it still gets files; drain it first"));
                 }
                 let inherited = self.set.inheritance().files();

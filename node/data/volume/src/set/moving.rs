@@ -1,7 +1,7 @@
 //! Chooses the disk of a new file, and moves or copies volumes between the disks of a node. `meridian_topology`
 //! decides, and `volume_disk` copies the files.
 //!
-//! Invariants: one volume moves at a time. While it moves, no other file of it is created on the target disk.
+//! Invariants: a volume has one move at a time. While it moves, no other file of it is created on the target disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -110,7 +110,7 @@ impl DataDisks<'_> {
         VolumeHeader { volume, code, .. }: VolumeHeader,
     ) -> Result<Arc<DataDisk>, VolumeError> {
         let mut disks = self.planned_disks(|_| false, DataDisk::free_bytes);
-        disks.retain(|disk| *self.set.moving.lock() != Some((volume, disk.id)));
+        disks.retain(|disk| self.set.moving.lock().get(&volume) != Some(&disk.id));
         let (table, all) = (self.table(), disks.clone());
         disks.retain(|disk| table.get(disk.id).is_ok_and(|(_, disk)| !disk.is_late()));
         if disks.iter().all(|disk| disk.is_draining) {
@@ -149,8 +149,12 @@ impl DataDisks<'_> {
     /// written, no volume moves for balance, because two moves that each even out the disks would together reverse
     /// them.
     pub fn next_step(&self, may_move: impl Fn(VolumeId) -> bool) -> Option<DiskStep> {
+        // An earlier step that hangs on a failed disk may still hold its volume.
+        let is_held =
+            |volume: VolumeId| self.set.creating.is_locked(volume) || self.set.moving.lock().contains_key(&volume);
+        let may_move = |volume: VolumeId| may_move(volume) && !is_held(volume);
         let writes_segment = self.table().working().any(|(_, disk)| !disk.drafts.lock().is_empty());
-        let mut disks = self.planned_disks(&may_move, DataDisk::free_bytes);
+        let mut disks = self.planned_disks(may_move, DataDisk::free_bytes);
         let places = self.set.twins().places();
         let mut copies = self.set.twins().planned_copies();
         let is_filling = |volume| self.set.opened(volume).is_ok_and(|it| it.tail.lock().phase == Phase::Filling);
@@ -164,7 +168,7 @@ impl DataDisks<'_> {
     /// volume stays in use, but the space of its deleted needles is not freed meanwhile.
     ///
     /// # Errors
-    /// `NoSuchVolume`; `DiskRefused` if another volume is moving, or the disk has needles that this one may need;
+    /// `NoSuchVolume`; `DiskRefused` if it is moving already, or the disk has needles that this one may need;
     /// `Disk`.
     pub async fn copy_to(
         &self,
@@ -179,9 +183,10 @@ impl DataDisks<'_> {
             // The replaced copy is the source, so that damage in the other one does not end up in both.
             let mut sources = volume.disk.disks();
             sources.retain(|disk| replaced.is_none_or(|id| disk.id == id));
-            let is_free = set.moving.lock().is_none() && !volume.disk.is_on(to) && !volume.disk.is_stub;
+            let is_moving = set.moving.lock().contains_key(&volume.id());
+            let is_free = !is_moving && !volume.disk.is_on(to) && !volume.disk.is_stub;
             let Some(from) = sources.pop().filter(|_| is_free && sources.is_empty()) else {
-                return Err(refused("another volume is moving, or this one has moved"));
+                return Err(refused("it is moving, or has moved"));
             };
             let to = set.data_disks().probed(to)?;
             to.remove_marked(&volume.disk.stem)?;
@@ -191,7 +196,7 @@ impl DataDisks<'_> {
             if !may_be_lost_twin && open::holds_needles(&*to.device, &files)? {
                 return Err(refused(format!("{} is in the way", files.data.display())));
             }
-            *set.moving.lock() = Some((volume.id(), to.id));
+            set.moving.lock().insert(volume.id(), to.id);
             let begun = DiskMove { set: Arc::clone(&set), volume, from, to, keeps_source, has_caught_up: false };
             begun.volume.disk.begin_move(&begun.from, &begun.to)?;
             Ok(begun)
@@ -234,7 +239,9 @@ impl DiskMove {
 impl Drop for DiskMove {
     fn drop(&mut self) {
         self.volume.disk.end_move();
-        let _ = self.to.remove_marked(&self.volume.disk.stem); // if this fails, the next start removes the files
-        *self.set.moving.lock() = None;
+        if self.to.works() {
+            let _ = self.to.remove_marked(&self.volume.disk.stem); // if this fails, the next start removes the files
+        }
+        self.set.moving.lock().remove(&self.volume.id());
     }
 }

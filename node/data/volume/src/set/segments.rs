@@ -255,7 +255,7 @@ impl SegmentFiles<'_> {
     /// A segment that should be written again, because another disk is better for it. `disk_type` returns the type that
     /// a segment should be on, or `None` if the segment must not move now. None moves while a volume does.
     pub fn next_segment_move(&self, disk_type: impl Fn(SegmentName) -> Option<Option<String>>) -> Option<SegmentName> {
-        if self.set.moving.lock().is_some() || self.set.data_disks().table().working().count() < 2 {
+        if !self.set.moving.lock().is_empty() || self.set.data_disks().table().working().count() < 2 {
             return None;
         }
         let disks = self.disks_for_segments();

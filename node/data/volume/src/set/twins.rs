@@ -135,7 +135,7 @@ impl Twins<'_> {
         let places = self.places();
         let disk_type = self.set.data_disks().disk_type(header.code);
         let mut disks = self.set.data_disks().quick_disks();
-        disks.retain(|disk| *self.set.moving.lock() != Some((header.volume, disk.id)));
+        disks.retain(|disk| self.set.moving.lock().get(&header.volume) != Some(&disk.id));
         while let Some(id) = choose_twin_disk(&disks, &places, first.id, size_bytes, disk_type.as_deref()) {
             let twin = self.set.data_disks().probed(id);
             if let Some(twin) = twin.ok().filter(|twin| twin.remove_marked(&stem).is_ok()) {
