@@ -12,7 +12,7 @@ import pytest
 import requests
 from botocore.config import Config
 from conftest import free_ports, release_ports
-from nodes import Nodes, eventually
+from nodes import Nodes, eventually, raises
 
 PROGRAM = os.environ.get("MERIDIAN_BIN") or shutil.which("meridian")
 KEYS = {"aws_access_key_id": "admin", "aws_secret_access_key": "example-secret"}
@@ -109,6 +109,27 @@ def test_the_first_site_returns_with_tls_from_its_ca_and_its_secrets(grown):
     assert "dc-c-1" in grown.must("dc", "add", "dc-c", "--dry-run")
 
 
+def test_a_first_site_of_three_nodes_returns_from_its_ca_and_its_secrets(grown):
+    siblings = {name: grown.directory / "dc-a" / name / "node.toml" for name in ["dc-a-2", "dc-a-3"]}
+    grown.begin()
+    for name, config in siblings.items():
+        grown.must("node", "add", name)
+        grown.spawn(name, "node", "--config", config)
+    eventually(lambda: grown.is_ready(20) and grown.cli("status").returncode == 0, 180)
+    for name in ["dc-a-1", *siblings]:
+        grown.kill(name)
+    lost = grown.directory.rename(grown.top / "lost")
+    shutil.copytree(lost / "ca", grown.directory / "ca")
+    grown.home.mkdir(parents=True)
+    shutil.copy(lost / "dc-a/dc-a-1/secrets.toml", grown.home)
+    grown.serve()
+    for name, config in siblings.items():
+        eventually(config.exists)
+        grown.spawn(name, "node", "--config", config)
+    eventually(lambda: all(grown.is_ready(offset) for offset in [0, 10, 20]), 180)
+    assert grown.read("old") == grown.read("old", 20) == BODY
+
+
 def test_a_second_store_stops_when_it_is_told_and_its_objects_are_copied_back(grown):
     grown.begin()
     grown.kill("dc-a-1")
@@ -125,14 +146,15 @@ def test_a_second_store_stops_when_it_is_told_and_its_objects_are_copied_back(gr
 
     grown.start("dc-b-1")
     (keep,) = eventually(lambda: [it for it in grown.home.glob("data/second-store-*/keep") if it.read_text()], 120)
-    assert "1 objects are copied back, and 1 are not" in grown.checks()["second-store"]
-    grown.must("replication", "wait", "--until", "now", "--in", "dc-b", "--timeout", "60s")
-    for site in [0, 100]:
-        assert grown.read("old", site) == BODY and grown.read("meanwhile", site) == b"second" * 9000
-    assert grown.client(100).head_object(Bucket="photos", Key="meanwhile")["Metadata"] == {"of": "second"}
-    assert grown.read("old", 5) == b"second" * 9000
-    keep.unlink()
-    eventually(lambda: not keep.parent.exists() and "second-store" not in grown.checks())
+    with raises(grown.directory, ["second-store"]):
+        assert "1 objects are copied back, and 1 are not" in grown.checks()["second-store"]
+        grown.must("replication", "wait", "--until", "now", "--in", "dc-b", "--timeout", "60s")
+        for site in [0, 100]:
+            assert grown.read("old", site) == BODY and grown.read("meanwhile", site) == b"second" * 9000
+        assert grown.client(100).head_object(Bucket="photos", Key="meanwhile")["Metadata"] == {"of": "second"}
+        assert grown.read("old", 5) == b"second" * 9000
+        keep.unlink()
+    eventually(lambda: not keep.parent.exists())
 
 
 def test_three_nodes_that_founded_again_during_a_cut_rebuild_when_it_ends(tmp_path):

@@ -8,13 +8,15 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use meridian_control::{DatacenterMap, MapNode};
 
 use crate::UsageError;
-use crate::config::{BOOTSTRAP_MARK, NodeFile, Secrets};
+use crate::config::{BOOTSTRAP_MARK, MemberSection, NodeFile, Secrets};
 use crate::introduction::Introduction;
 use crate::private_files::{create_directory, write_atomically};
+use crate::secrets::pki::Authority;
 use crate::setup::client_tls::{CERTIFICATE, write_client_certificate};
-use crate::setup::new_node::load_authority;
+use crate::setup::new_node::{load_authority, write_identity};
 use crate::setup::{ClusterPlan, ReadyDatacenter, ReadyNode, read_ready};
 
 const UNKNOWN_CLUSTER: &str = "unknown-cluster";
@@ -86,6 +88,7 @@ pub(super) fn adopt(directory: &Path, home: &Path, said: &Introduction) -> Resul
     let mut ready = read_ready(&directory.join("ready.json"))?;
     let scheme = if said.uses_tls { "https" } else { "http" };
     let own = file.datacenters.first().context("node.toml names no datacenter")?;
+    let own_map = said.known.maps.iter().find(|map| map.datacenter.get() == own.id);
     let mut hosts = std::collections::BTreeSet::new();
     for map in &said.known.maps {
         let name = match said.known.rows.iter().find(|row| row.id == map.datacenter) {
@@ -126,9 +129,52 @@ pub(super) fn adopt(directory: &Path, home: &Path, said: &Introduction) -> Resul
     if said.uses_tls || file.client_tls.is_some() {
         ready.ca_pem.get_or_insert_with(|| authority.certificate_pem().to_owned());
     }
+    if let Some(map) = own_map {
+        restore_siblings(&authority, home, &file, map)?;
+    }
     write_atomically(&path, toml::to_string(&file)?.as_bytes())?;
     write_atomically(&directory.join("ready.json"), &serde_json::to_vec_pretty(&ready)?)?;
     forget(home)
+}
+
+/// Writes the missing directories of the other nodes of the datacenter, which is rebuilt only when all of them run.
+fn restore_siblings(authority: &Authority, home: &Path, model: &NodeFile, map: &DatacenterMap) -> Result<()> {
+    let secrets: Secrets = toml::from_str(&std::fs::read_to_string(home.join(&model.node.secrets))?)?;
+    let members = map.present().map(member_of).collect::<Result<Vec<MemberSection>>>()?;
+    for member in members.iter().filter(|member| member.name != model.node.name) {
+        let sibling = home.with_file_name(&member.name);
+        let mut file = model.clone();
+        if !sibling.join("tls").exists() {
+            write_identity(authority, &sibling, &member.name, &file.datacenters[0].name, &secrets)?;
+        }
+        if sibling.join("node.toml").exists() {
+            continue;
+        }
+        file.node.name = member.name.clone();
+        file.node.joins = true;
+        file.datacenters[0].nodes = members.clone();
+        if file.client_tls.is_some() {
+            let hosts = [member.s3.host(), member.grpc.host()];
+            file.client_tls = Some(write_client_certificate(authority, &sibling, hosts.into_iter().collect())?);
+        }
+        write_atomically(&sibling.join("node.toml"), toml::to_string(&file)?.as_bytes())?;
+        tracing::warn!("if {} is lost too, start it from {}", member.name, sibling.display());
+    }
+    Ok(())
+}
+
+fn member_of(node: &MapNode) -> Result<MemberSection> {
+    let info = &node.addresses.info;
+    Ok(MemberSection {
+        id: node.id.0,
+        name: info.name.to_string(),
+        rack: info.rack.clone(),
+        s3: info.s3.parse()?,
+        rest: info.rest.parse()?,
+        grpc: info.grpc.parse()?,
+        bulk: info.bulk.parse()?,
+        gossip: node.addresses.gossip.parse()?,
+    })
 }
 
 /// Records that the files of the node in `home` describe its cluster.
