@@ -44,6 +44,7 @@ const TASKS: [Task; 8] = [
             ("sso", "Trust OpenID Connect providers"),
             ("kms", "Manage the keys that encrypt objects"),
             ("secrets", "Replace the keys and certificates that nodes share"),
+            ("tls", "Issue the certificates of the ports for clients"),
         ],
     ),
     (
