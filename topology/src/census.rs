@@ -233,6 +233,12 @@ impl FileCensus {
         readable(self.files(volume).map(|(_, file)| file))
     }
 
+    /// `readable_bytes` of each reported volume of `owner`.
+    pub fn readable_of(&self, owner: DatacenterId) -> impl Iterator<Item = (VolumeId, u64)> {
+        let volumes = self.volumes.keys().filter(move |volume| volume.datacenter() == owner);
+        volumes.map(|volume| (*volume, self.readable_bytes(*volume)))
+    }
+
     /// Whether a readable file of `volume` may have the bytes just before `end_offset`, although it is damaged or
     /// incomplete. Only a read can tell.
     #[must_use]

@@ -17,7 +17,7 @@ use futures::future::join_all;
 use meridian_admin_api::{
     DiskAction, DiskCondition, DiskInfo, DiskListing, DiskRequest, InheritedFiles, NodeDisks, SmartReport,
 };
-use meridian_replication::{Local, Peers, Sibling, in_words, reason_of};
+use meridian_replication::{Datacenters, Local, Peers, Replication, Sibling, in_words, reason_of};
 use meridian_types::DiskId;
 use meridian_volume::{DRAINED_BY_OPERATOR, DiskStatus, InheritedState, SegmentName, VolumeSet};
 use meridian_wire::call;
@@ -44,6 +44,7 @@ pub enum DiskRefusal {
 pub struct Disks {
     local: Arc<Local>,
     peers: Arc<Peers>,
+    datacenters: Arc<Datacenters>,
     volumes: Arc<VolumeSet>,
     smart: Mutex<BTreeMap<DiskId, SmartReport>>,
     problem: Mutex<Option<String>>,
@@ -58,14 +59,19 @@ pub fn is_disk_full(disk: &DiskInfo) -> bool {
 impl Disks {
     /// `smart_reports` is the directory with the output of `smartctl`.
     pub(crate) fn start(
-        local: &Arc<Local>,
-        peers: &Arc<Peers>,
+        replication: &Replication,
         volumes: &Arc<VolumeSet>,
         smart_reports: PathBuf,
         workers: &Workers,
     ) -> Arc<Self> {
-        let (local, peers, volumes) = (Arc::clone(local), Arc::clone(peers), Arc::clone(volumes));
-        let disks = Arc::new(Self { local, peers, volumes, smart: Mutex::default(), problem: Mutex::default() });
+        let disks = Arc::new(Self {
+            local: Arc::clone(&replication.local),
+            peers: Arc::clone(&replication.peers),
+            datacenters: Arc::clone(&replication.datacenters),
+            volumes: Arc::clone(volumes),
+            smart: Mutex::default(),
+            problem: Mutex::default(),
+        });
         workers.run("watch disks", |health| watch::run(Arc::clone(&disks.volumes), health));
         workers.run("move volumes between disks", |health| mover::run(Arc::clone(&disks), health));
         smart::start(&disks, smart_reports, workers);

@@ -91,7 +91,7 @@ impl Maintenance {
         replication_service.serve_sweep(move |request| responder.respond(request));
         workers.spawn(ScrubWorker::new(&scrub, replicas.clone(), config.verification));
         workers.spawn(ComparisonWorker::new(&comparisons, config.comparison));
-        let disks = Disks::start(local, peers, volumes, config.smart_reports, workers);
+        let disks = Disks::start(replication, volumes, config.smart_reports, workers);
         let responder = Arc::clone(&disks);
         replication_service
             .serve_disks(move |change, is_whole| Box::pin(Arc::clone(&responder).respond(change, is_whole)));

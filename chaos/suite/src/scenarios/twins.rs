@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 use futures::future::try_join_all;
 
 use super::layouts::{self, convert, expect_stored, files, read_all};
-use super::scene::{SIZES, Scene, pass, put};
+use super::scene::{SIZES, Scene, mentions, pass, put};
 use super::{Scenario, scenario, shape};
 use crate::data_disks::DataDisks;
 use crate::history::Value;
@@ -264,7 +264,16 @@ async fn twins_of_inherited_mirrors(scene: Scene<'_>) -> Result<()> {
     let lost = disk_with(scene, "dc-b", SIZES.start);
     DataDisks(&scene, &node).unplug(&lost).await?;
     read_all(scene, "dc-b", SIZES).await?;
-    DataDisks(&scene, &node).plug_in(&lost).await
+    DataDisks(&scene, &node).give_up(&lost).await?;
+    read_all(scene, "dc-b", SIZES).await?;
+
+    let last = disk_with(scene, "dc-b", SIZES.start);
+    DataDisks(&scene, &node).unplug(&last).await?;
+    DataDisks(&scene, &node).await_failure(&last).await?;
+    pass(40).await;
+    let removal = scene.json("dc-b", &format!("disk remove {} {last} --lost", node.machine.name)).await;
+    ensure!(mentions(&removal, "--force"), "{removal}");
+    DataDisks(&scene, &node).plug_in(&last).await
 }
 
 async fn named_code_has_no_twins(scene: Scene<'_>) -> Result<()> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use meridian_admin_api::{DiskAction, Holder, NodeDisks, ask_first};
 use meridian_env::Drives;
 use meridian_replication::in_words;
-use meridian_types::DiskId;
+use meridian_types::{CodeChoice, DiskId};
 use meridian_volume::DiskStatus;
 
 use super::Disks;
@@ -59,10 +59,25 @@ impl Disks {
         if let missing @ 1.. = self.missing_volumes() {
             losses.push(format!("{missing} volumes that are not rebuilt yet"));
         }
-        if self.peers.may_have_last_mirrors() {
-            losses.push("the mirrors of a datacenter that is unreachable or gone".to_owned());
+        if self.peers.sources().all().iter().any(|source| source.is_silent()) {
+            losses.push("the mirrors of a datacenter that is unreachable".to_owned());
+        }
+        if losses.is_empty() && self.may_have_inherited_bytes().await? {
+            losses.push("the mirrors of a datacenter that is gone".to_owned());
         }
         Ok(losses)
+    }
+
+    /// A single node does not record its mirrors, so only the rows tell whether one is missing. Blobs have no rows, and
+    /// under a named code their mirrors have no twins.
+    async fn may_have_inherited_bytes(&self) -> Result<bool, String> {
+        if self.peers.adopted().is_empty() {
+            return Ok(false);
+        }
+        if self.peers.siblings().is_empty() && self.local.control.codes().standard() != CodeChoice::Auto {
+            return Ok(true);
+        }
+        self.datacenters.lacks_inherited_bytes().await.map_err(in_words)
     }
 }
 

@@ -14,6 +14,7 @@ use meridian_types::{DatacenterId, PartitionId, VolumeId};
 
 use crate::datacenters::Datacenters;
 use crate::error::ReplicationError;
+use crate::peers::REPORT_DEADLINE;
 
 impl Datacenters {
     /// The bytes that are lost without `datacenter`. `lengths` are the surviving lengths of its own volumes.
@@ -53,6 +54,31 @@ impl Datacenters {
             lost.add(owner, None, survivors.volume_lengths().into_iter().chain(self.tiered_lengths(owner)));
         }
         Ok(lost)
+    }
+
+    /// Whether a version has bytes in a volume of a forgotten datacenter that no running node can read. Unless it finds
+    /// one, this reads all rows. It gives nothing up, so it does not wait for failed disks.
+    ///
+    /// # Errors
+    /// A partition can't be read.
+    pub async fn lacks_inherited_bytes(&self) -> Result<bool, ReplicationError> {
+        let owners = self.forgotten_datacenters().await?;
+        if owners.is_empty() {
+            return Ok(false);
+        }
+        let census = self.reporter.reachable_files(REPORT_DEADLINE).await.unwrap_or_default();
+        let mut lost = LostBytes::default();
+        for owner in owners {
+            lost.add(owner, None, census.readable_of(owner).chain(self.tiered_lengths(owner)));
+        }
+        let mut after = None;
+        loop {
+            let (found, next) = self.search_page(&lost, after.as_ref()).await?;
+            if !found.is_empty() || next.is_none() {
+                return Ok(!found.is_empty());
+            }
+            after = next;
+        }
     }
 
     /// The bytes in a remote remain without any mirror (forget-reads-layouts).

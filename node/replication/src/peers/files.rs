@@ -228,11 +228,6 @@ impl Peers {
         end == Some(length)
     }
 
-    /// Whether a mirror here may be the last copy of its volume, because its datacenter is unreachable or gone.
-    pub fn may_have_last_mirrors(&self) -> bool {
-        !self.adopted().is_empty() || self.sources.all().iter().any(|source| source.is_silent())
-    }
-
     /// Whether the absence of a needle here proves nothing: this node's replica of its volume is missing or unfinished,
     /// and so are the others.
     pub(crate) fn awaits_replica(&self, volume: VolumeId) -> bool {
