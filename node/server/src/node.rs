@@ -20,6 +20,7 @@ mod joining;
 mod listeners;
 mod map_changes;
 mod named_code;
+mod new_nodes;
 mod old_disk;
 mod preflight;
 mod recovery;

@@ -17,6 +17,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(site_returns_after_all_that_it_knew_have_left, made(Origin::Init, 1, 1)),
         scenario!(first_node_returns_empty_beside_its_siblings, made(Origin::Server, 1, 1)),
         scenario!(returning_site_restarts_before_it_has_the_catalog, made(Origin::Server, 1, 1)),
+        scenario!(site_is_found_after_it_has_replaced_all_its_nodes, made(Origin::Init, 3, 1)),
     ]
 }
 
@@ -102,4 +103,18 @@ async fn returning_site_restarts_before_it_has_the_catalog(scene: Scene<'_>) -> 
     scene.restart("dc-a").await?;
     scene.settle().await?;
     scene.expect_all("dc-a", "before", SIZES).await
+}
+
+/// dc-b knows only the address of a node that has been removed.
+async fn site_is_found_after_it_has_replaced_all_its_nodes(scene: Scene<'_>) -> Result<()> {
+    begin(scene, &[]).await?;
+    scene.kill("dc-b").await?;
+    scene.run("dc-a-1", "node replace dc-a-1 dc-a-2").await?;
+    scene.adopt_new_nodes()?;
+    scene.run("dc-a-2", "node remove dc-a-1").await?;
+    scene.retire(&scene.at("dc-a-1")).await?;
+    scene.insist("dc-a-2", put("after", 2)).await?;
+    scene.start("dc-b");
+    scene.settle().await?;
+    scene.expect("dc-b", "after", Some(2)).await
 }

@@ -17,6 +17,7 @@ use meridian_control::{cluster_maps, remembered_boot, remembered_session};
 use meridian_store::GroupId;
 use meridian_topology::DiskState;
 use meridian_types::Timestamp;
+use meridian_wire::PeerCertificates;
 use meridian_wire::introduction::introductions_server::{Introductions, IntroductionsServer};
 use meridian_wire::introduction::{IntroduceReply, IntroduceRequest};
 use parking_lot::Mutex;
@@ -26,6 +27,7 @@ use crate::cluster_map::ClusterMap;
 use crate::config::NodeConfig;
 use crate::data_files;
 use crate::introduction::{Introduction, KnownCluster};
+use crate::node::new_nodes::NewNodes;
 use crate::node::recovery::Signal;
 use crate::node::replication::local_node;
 use crate::node::second_store::{self, ASSUMED_NEW};
@@ -40,6 +42,7 @@ struct Inner {
     storage: Storage,
     restart: Signal,
     state: Mutex<State>,
+    new_nodes: NewNodes,
 }
 
 struct State {
@@ -72,7 +75,9 @@ impl Founding {
         let verdict =
             if data_files::exists(&config.data.join(ASSUMED_NEW)) { Verdict::AssumedNew } else { Verdict::OnlyStore };
         let state = Mutex::new(State { disk, is_registered: false, verdict, heard: Vec::new() });
-        let founding = Self(Arc::new(Inner { config: config.clone(), storage: storage.clone(), restart, state }));
+        let (new_nodes, storage_copy) = (NewNodes::default(), storage.clone());
+        let founding =
+            Self(Arc::new(Inner { config: config.clone(), storage: storage_copy, restart, state, new_nodes }));
         // Release 0.1.0 may have run meanwhile, and does not know the file.
         let view = storage.store.view(GroupId::CONTROL);
         let mut peers = config.others.iter().flat_map(|other| other.nodes.iter().map(move |node| (other.id, node.id)));
@@ -85,6 +90,10 @@ impl Founding {
 
     pub fn service(&self) -> IntroductionsServer<Self> {
         IntroductionsServer::new(self.clone())
+    }
+
+    pub fn new_nodes(&self) -> &NewNodes {
+        &self.0.new_nodes
     }
 
     fn file(&self) -> PathBuf {
@@ -187,10 +196,12 @@ impl Founding {
 #[async_trait]
 impl Introductions for Founding {
     async fn introduce(&self, request: Request<IntroduceRequest>) -> Result<Response<IntroduceReply>, Status> {
+        let shown = PeerCertificates::of(&request);
         let request = request.into_inner();
         local_node(&self.0.config).check(request.caller.as_ref())?;
         let introduction =
             Introduction::decode(request).map_err(|error| Status::invalid_argument(format!("{error:#}")))?;
+        self.0.new_nodes.hear(&introduction, &shown);
         let founding = self.clone();
         let heard = meridian_env::spawn_blocking(move || founding.hear(introduction)).await;
         if let Err(error) = heard.map_err(anyhow::Error::from).and_then(|heard| heard) {

@@ -77,6 +77,11 @@ impl Worker for MapChanges {
         if self.map.learn(maps) | has_datacenters | std::mem::take(&mut self.seen.is_first) {
             self.take_over().await.map_err(|error| format!("{error:#}"))?;
         }
+        for map in self.founding.new_nodes().take_maps(|| self.map.accepted().split_off(1)) {
+            if let Err(error) = self.control.learn_map(map).await {
+                tracing::debug!(%error, "can't store the cluster map of another datacenter yet");
+            }
+        }
         // The catalog sends no notification, so it is polled. Polling an unchanged catalog costs nothing.
         Ok(Next::After(CATALOG_LOOK_INTERVAL))
     }
