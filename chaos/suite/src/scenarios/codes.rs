@@ -11,6 +11,8 @@ pub fn all() -> Vec<Scenario> {
     let server = Settings { origin: Origin::Server, ..shape(1, 1) };
     vec![
         scenario!(copies_follow_the_nodes_up_and_down, server.clone()),
+        scenario!(only_node_takes_writes_until_its_successor_starts, shape(2, 1).auto()),
+        scenario!(two_nodes_keep_two_copies_until_a_successor_starts, shape(1, 2).auto()),
         scenario!(named_code_of_a_bucket_stays_until_it_is_changed, server),
         scenario!(changed_code_of_the_standard_class_applies_to_old_data, shape(1, 3).code([0, 0, 0])),
         scenario!(three_nodes_in_two_racks_write_without_any_one, Settings { racks: 2, ..shape(2, 3).auto() }),
@@ -47,6 +49,31 @@ async fn read_without_each_node(scene: Scene<'_>, site: &str, folder: &str) -> R
         scene.start(&down);
     }
     Ok(())
+}
+
+/// The operator takes a while to set up the new machine.
+async fn replace_slowly(scene: Scene<'_>, replicas: usize) -> Result<()> {
+    scene.begin().await?;
+    scene.put_all("dc-a", "old", SIZES).await?;
+    scene.run("dc-a-1", "node replace dc-a-1 dc-a-9").await?;
+    pass(60).await;
+    scene.put_all("dc-a", "new", SIZES).await?;
+    expect_replicas(scene, replicas).await?;
+    scene.adopt_new_nodes()?;
+    scene.run("dc-a-9", "node remove dc-a-1").await?;
+    scene.retire(&scene.at("dc-a-1")).await?;
+    scene.settle().await?;
+    expect_replicas(scene, replicas).await?;
+    scene.expect_all("dc-a", "old", SIZES).await?;
+    scene.expect_all("dc-a", "new", SIZES).await
+}
+
+async fn only_node_takes_writes_until_its_successor_starts(scene: Scene<'_>) -> Result<()> {
+    replace_slowly(scene, 1).await
+}
+
+async fn two_nodes_keep_two_copies_until_a_successor_starts(scene: Scene<'_>) -> Result<()> {
+    replace_slowly(scene, 2).await
 }
 
 async fn copies_follow_the_nodes_up_and_down(scene: Scene<'_>) -> Result<()> {

@@ -5,7 +5,8 @@
 //! nodes that do not respond.
 //!
 //! Invariants: a node gets no new volume if it is missing from gossip, is draining, recently failed an append, or has a
-//! nearly full disk; the local node always counts as live.
+//! nearly full disk; a node that stands in for its successor does not count as draining; the local node always counts
+//! as live.
 
 pub(crate) mod codes;
 pub(crate) mod datacenters;
@@ -346,7 +347,7 @@ impl PlacementView {
             let free_steps = self.liveness.free_bytes(node.id).unwrap_or(free_max) / FREE_BYTES_STEP;
             let few = REPLICAS_COUNTED_MAX - count(&held).min(REPLICAS_COUNTED_MAX);
             let free_bytes = free_steps / (1 + count(&growing)) * (REPLICAS_COUNTED_MAX + 1) + few;
-            let live = !node.draining && is_usable(node.id);
+            let live = (!node.draining || registry.stands_in(self.datacenter(), node.id)) && is_usable(node.id);
             let rack = if ignores_racks { "" } else { node.info.rack.as_str() };
             tree.add_node(self.datacenter.0, rack, node.id, Node { live, free_bytes })?;
         }

@@ -199,11 +199,12 @@ impl RepairPlanner {
         let full = observed.nodes.iter().filter(|(_, node)| node.free_bytes == 0 && node.standing == Standing::Live);
         state.stranded =
             full.flat_map(|(id, _)| self.writable.incomplete_files(*id).into_iter().map(|it| (it, *id))).collect();
+        let unfilled = self.unfilled_mirrors(registry, &state);
         let planned = if registry.size() <= SMALL_REGISTRY_MAX {
-            plan(registry, &codes, state)
+            plan(registry, &codes, state, &unfilled)
         } else {
             let (registry, codes) = (Arc::clone(registry), codes.clone());
-            meridian_env::spawn_blocking(move || plan(&registry, &codes, state))
+            meridian_env::spawn_blocking(move || plan(&registry, &codes, state, &unfilled))
                 .await
                 .map_err(|_| ControlError::Stopped)?
         };
@@ -211,6 +212,26 @@ impl RepairPlanner {
             self.idle.found_nothing(registry, &codes, observed, Instant::now());
         }
         Ok(planned)
+    }
+
+    /// The inherited mirrors that were assigned to a working node, but never got a file. They need no spare, and would
+    /// count as complete and lost after a move.
+    fn unfilled_mirrors(&self, registry: &Registry, state: &RepairState) -> BTreeSet<VolumeId> {
+        let Some(heritage) = state.heritage.as_ref().filter(|it| it.is_last) else { return BTreeSet::new() };
+        let is_working = |node| state.nodes.get(node).is_some_and(|it| it.standing == Standing::Live && !it.draining);
+        let moved: BTreeSet<VolumeId> = registry.replaced_files.iter().map(|file| file.volume).collect();
+        let mut growing: BTreeMap<NodeId, BTreeSet<VolumeId>> = BTreeMap::new();
+        for (volume, node) in
+            registry.mirrors.iter().filter(|(volume, _)| !registry.sealed_mirrors.contains_key(volume))
+        {
+            if heritage.includes(*volume) && is_working(node) && !moved.contains(volume) {
+                growing.entry(*node).or_default().insert(*volume);
+            }
+        }
+        let unfilled = |(node, volumes): (NodeId, BTreeSet<VolumeId>)| {
+            self.writable.incomplete_files(node).into_iter().filter(move |volume| volumes.contains(volume))
+        };
+        growing.into_iter().flat_map(unfilled).collect()
     }
 
     /// Commits one command for each batch of `MIRRORS_IN_COMMAND_MAX` volumes. If `volumes` is empty, it still commits
@@ -303,10 +324,10 @@ fn has_joining_node(registry: &Registry, own: DatacenterId) -> bool {
 /// The planner's input, the steps for replicas and mirrors, and those for segments.
 type Plan = (RepairState, Vec<RepairStep>, Vec<(VolumeId, LayoutChange)>);
 
-/// Adds the volumes and mirrors of `registry` to `state`, and plans their repair.
-fn plan(registry: &Registry, codes: &Codes, mut state: RepairState) -> Plan {
+/// Adds the volumes and mirrors of `registry` to `state`, except the `unfilled` ones, and plans their repair.
+fn plan(registry: &Registry, codes: &Codes, mut state: RepairState, unfilled: &BTreeSet<VolumeId>) -> Plan {
     state.volumes = registry.volumes.iter().filter_map(|record| repair_volume(registry, codes, record)).collect();
-    state.mirrors = repair_mirrors(registry).collect();
+    state.mirrors = repair_mirrors(registry).filter(|mirror| !unfilled.contains(&mirror.volume)).collect();
     if let Some(heritage) = &mut state.heritage {
         let inherited = registry.layouts.values().filter(|it| !heritage.present.contains(&it.volume.datacenter()));
         heritage.coded = inherited.filter(|it| it.is_released_to_segments()).map(|it| it.volume).collect();
@@ -326,13 +347,14 @@ pub(crate) fn repair_nodes(
     let nodes = registry.nodes.iter().map(|node| {
         // A node that has not reported its free space yet is assumed to have room.
         let free_bytes = placement.liveness().free_bytes(node.id).unwrap_or(u64::MAX);
+        let stays = registry.stands_in(placement.datacenter(), node.id);
         let seen = RepairNode {
             disks: placement.liveness().disks(node.id),
             rack: node.info.rack.clone(),
             standing: standing(node.id),
             lost: registry.lost_nodes.contains(&node.id),
             draining: node.draining,
-            leaving: registry.state_of(placement.datacenter(), node.id) == Some(NodeState::Leaving),
+            leaving: !stays && registry.state_of(placement.datacenter(), node.id) == Some(NodeState::Leaving),
             free_bytes: free_bytes.saturating_sub(PLACEMENT_FREE_BYTES_MIN),
         };
         (node.id, seen)

@@ -230,7 +230,10 @@ fn share_out(
     volumes: impl IntoIterator<Item = VolumeId>,
 ) -> Result<BTreeMap<NodeId, Vec<VolumeId>>, ControlError> {
     let has_room = |node: NodeId| liveness.free_bytes(node).is_none_or(|free| free >= crate::PLACEMENT_FREE_BYTES_MIN);
-    let usable = registry.nodes.iter().filter(|node| !node.draining && liveness.is_live(node.id));
+    let live = registry.nodes.iter().filter(|node| liveness.is_live(node.id));
+    // The only node drains while its successor has not started.
+    let do_all_drain = registry.nodes.iter().all(|node| node.draining);
+    let usable = live.filter(|node| !node.draining || do_all_drain);
     let is_room_left = usable.clone().any(|node| has_room(node.id));
     let usable = usable.filter(|node| has_room(node.id) || !is_room_left);
     let mut counts: BTreeMap<NodeId, usize> = usable.map(|node| (node.id, 0)).collect();

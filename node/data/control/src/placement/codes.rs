@@ -11,7 +11,7 @@ use meridian_index::{ClassList, ClassRow};
 use meridian_topology::auto_code;
 use meridian_types::{CodeChoice, FeatureLevel, ReplicaCode, WriteCode};
 
-use crate::state::cluster_map::{MapNode, NodeState};
+use crate::state::cluster_map::{MapNode, NodeState, awaits_successor};
 use crate::state::records::VolumeRecord;
 
 /// The default code in a node's configuration. It holds until the standard class gets one.
@@ -69,7 +69,10 @@ impl Codes {
             let nodes = shape.nodes.iter().filter(|node| states.contains(&node.state));
             auto_code(shape.keepers, nodes.map(|node| node.addresses.info.rack.as_str()))
         };
-        let auto = auto_for(&[NodeState::Member]);
+        let auto = match awaits_successor(shape.nodes) {
+            true => auto_for(&[NodeState::Member, NodeState::Leaving]),
+            false => auto_for(&[NodeState::Member]),
+        };
         let of_row = classes.as_ref().and_then(|it| it.of(ReplicaCode::NONE)?.settings.choice());
         let is_everywhere =
             |code: ReplicaCode| (1..=usize::from(code.other_datacenters()) + 1).contains(&shape.founders);

@@ -69,6 +69,13 @@ pub struct MapNode {
     pub addresses: NodeAddresses,
 }
 
+/// Whether the leaving nodes must go on taking new data: a successor has not started, and without them fewer than two
+/// nodes would be left.
+pub(crate) fn awaits_successor(nodes: &[MapNode]) -> bool {
+    let count = |state| nodes.iter().filter(|node| node.state == state).count();
+    count(NodeState::Joining) > 0 && count(NodeState::Member) < 2
+}
+
 /// The map of one datacenter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatacenterMap {

@@ -15,7 +15,7 @@ use meridian_types::{
 };
 
 use super::changes::{ChangedVolumes, Changes, NOTED, RegistryCursor, registry_version};
-use super::cluster_map::{DatacenterMap, NodeState};
+use super::cluster_map::{DatacenterMap, NodeState, awaits_successor};
 use super::expiring_volumes::VolumeExpiry;
 use super::rebuild::RebuildRecord;
 use super::records::{
@@ -262,6 +262,11 @@ impl Registry {
     /// The state of a node in the cluster map; `None` without a map.
     pub(crate) fn state_of(&self, own: DatacenterId, node: NodeId) -> Option<NodeState> {
         Some(self.maps.get(&own)?.node(node)?.state)
+    }
+
+    /// Whether a node is leaving, and takes new data until its successor has started.
+    pub(crate) fn stands_in(&self, own: DatacenterId, node: NodeId) -> bool {
+        self.state_of(own, node) == Some(NodeState::Leaving) && awaits_successor(&self.maps[&own].nodes)
     }
 
     /// Whether a node is still needed: it holds a volume, a mirror or a segment, is involved in a copy, or has a file
