@@ -32,10 +32,10 @@ pub const PARTITIONS_CHANGED_MAX: usize = 8;
 /// The members of the raft groups of a datacenter.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GroupPlan {
-    /// The voters of two raft groups: the control group, which stores the datacenter's topology, and the catalog, which
+    /// The voters of the control group, which stores the datacenter's topology. They also vote in the catalog, which
     /// stores buckets and users. The first voter is the preferred leader of both groups.
     pub control: Vec<NodeId>,
-    /// The other nodes, which replicate both groups without a vote.
+    /// The other nodes, which replicate both groups, and have no vote in the control group.
     pub learners: Vec<NodeId>,
     /// The groups of the partitions, in their order.
     pub partitions: Vec<Group>,
@@ -49,6 +49,15 @@ impl GroupPlan {
         let learners: BTreeSet<NodeId> = members.iter().map(|member| member.node).collect();
         let learners = learners.into_iter().filter(|node| !control.contains(node)).collect();
         Self { control, learners, partitions: partition_groups(members, partitions, groups_min) }
+    }
+
+    /// The voters of the catalog. Where the control group has one voter, the replicas of the first partition vote too,
+    /// so that a datacenter of two nodes acknowledges a bucket or a key only when both have it.
+    #[must_use]
+    pub fn catalog(&self) -> Vec<NodeId> {
+        let first = self.partitions.first().filter(|_| self.control.len() == 1);
+        let further = first.into_iter().flat_map(|group| &group.replicas).filter(|node| !self.control.contains(node));
+        self.control.iter().chain(further).copied().collect()
     }
 
     /// Whether a node votes in any group.

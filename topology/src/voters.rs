@@ -38,6 +38,18 @@ pub struct GroupVoters {
     pub copied_percent: BTreeMap<NodeId, u8>,
 }
 
+impl GroupReport {
+    /// Whether another node than `own` is in step, and gets each write of a client before it is acknowledged.
+    #[must_use]
+    pub fn has_rows_without(&self, own: NodeId) -> bool {
+        self.voters.as_ref().is_some_and(|voters| {
+            let has_other =
+                |set: &BTreeSet<NodeId>| set.iter().any(|node| *node != own && voters.in_step.contains(node));
+            if self.name == GroupName::Control { has_other(&voters.in_step) } else { voters.sets.iter().all(has_other) }
+        })
+    }
+}
+
 impl GroupVoters {
     /// The voters of all sets.
     #[must_use]
@@ -61,9 +73,9 @@ impl GroupVoters {
             _ if nodes >= PARTITION_REPLICAS => {
                 self.all().into_iter().all(|lost| self.has_quorum_without(|node| node == lost))
             }
-            GroupName::Partitions(_) => self.all().intersection(&self.in_step).count() >= 2,
-            // In a datacenter of two nodes, these groups have one voter and one learner.
-            GroupName::Control | GroupName::Catalog => self.in_step.len() >= 2,
+            GroupName::Catalog | GroupName::Partitions(_) => self.all().intersection(&self.in_step).count() >= 2,
+            // It has one voter and one learner. A recovery restores its last entries from the files of the volumes.
+            GroupName::Control => self.in_step.len() >= 2,
         }
     }
 }
@@ -110,8 +122,9 @@ mod tests {
     #[test]
     fn two_nodes_need_two_copies_and_three_need_a_quorum() {
         let with_learner = voters(&[&[1]], &[1, 2]);
-        assert!(with_learner.survives_one_loss(&GroupName::Catalog, 2));
-        assert!(!with_learner.survives_one_loss(&GroupName::Catalog, 3));
+        assert!(with_learner.survives_one_loss(&GroupName::Control, 2));
+        assert!(!with_learner.survives_one_loss(&GroupName::Control, 3));
+        assert!(!with_learner.survives_one_loss(&GroupName::Catalog, 2));
         assert!(!with_learner.survives_one_loss(&PARTITIONS, 2), "a write does not wait for the learner");
         assert!(!voters(&[&[1]], &[1]).survives_one_loss(&GroupName::Control, 2));
         let both = voters(&[&[1, 2]], &[1, 2]);

@@ -291,3 +291,16 @@ fn a_node_that_is_away_gives_up_its_votes_only_if_another_can_take_them() {
         assert!(groups(&before).iter().zip(groups(&after)).all(|(before, after)| before.len() == after.len()));
     }
 }
+
+#[test]
+fn both_of_two_nodes_vote_in_the_catalog_and_otherwise_the_voters_of_the_control_group() {
+    let nodes = |count: u32| named(&(1..=count).map(|node| (node, node, GroupStanding::Member)).collect::<Vec<_>>());
+    let mut plan = GroupPlan::first(&members(&nodes(1)), 8, 1);
+    for (count, voters) in (1..).zip([1, 2, 3, 3, 5, 5]) {
+        plan = settle(plan, &nodes(count)).0;
+        for plan in [&plan, &GroupPlan::first(&members(&nodes(count)), 8, 1)] {
+            assert_eq!(plan.catalog().len(), voters, "of {count} nodes");
+            assert!(plan.catalog().starts_with(&plan.control));
+        }
+    }
+}

@@ -183,7 +183,7 @@ async fn metadata_returns_to_its_data_directory(scene: Scene<'_>) -> Result<()> 
     scene.expect_all("dc-a", "key", layouts::SIZES).await
 }
 
-/// The loss of the second copy stops no write. The copy ends when every group has a voter on another node.
+/// The loss of the second copy stops no write. The copy ends when another node has all metadata.
 async fn second_copy_of_metadata_follows_disks_and_nodes(scene: Scene<'_>) -> Result<()> {
     let disk = begin(scene, 1).await?.remove(0);
     let node = scene.node("dc-a");
@@ -196,10 +196,6 @@ async fn second_copy_of_metadata_follows_disks_and_nodes(scene: Scene<'_>) -> Re
     scene.run("dc-a", "node add dc-a-2").await?;
     pass(20).await;
     ensure!(mark(scene, &disk).is_some(), "the copy has ended for a node that has never started");
-    scene.adopt_new_nodes()?;
-    green(scene).await?;
-    ensure!(mark(scene, &disk).is_some(), "the copy has ended, although the catalog of two nodes has one voter");
-    scene.run("dc-a-1", "node add dc-a-3").await?;
     scene.adopt_new_nodes()?;
     scene.as_soon_as("the copy ends", async || mark(scene, &disk).is_none()).await?;
     green(scene).await?;

@@ -239,7 +239,7 @@ impl Meta {
     fn members(&self, plan: &GroupPlan) -> Plan {
         let partitions = plan.partitions.iter().flat_map(|group| group.partitions.clone());
         assert!(partitions.eq(0..self.inner.partitions), "the plan names each partition");
-        Plan::new(plan.partitions.iter().map(GroupMembers::from), GroupMembers::from(plan))
+        Plan::new(plan.partitions.iter().map(GroupMembers::from), GroupMembers::of_catalog(plan))
     }
 
     /// Stamps and proposes one operation, and returns its outcome. `chunk_stamp_max` is the greatest stamp of the

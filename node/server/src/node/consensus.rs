@@ -187,9 +187,9 @@ impl Consensus {
         workers.serving.run("exchange secrets", |health| secrets.clone().follow(health));
 
         let plan = map.groups();
-        let voters = GroupMembers::from(&plan);
+        let voters = GroupMembers::of_control(&plan);
         let partitions = plan.partitions.iter().map(GroupMembers::from).collect();
-        let meta_config = MetaConfig::placed(config.datacenter.id, partitions, voters.clone());
+        let meta_config = MetaConfig::placed(config.datacenter.id, partitions, GroupMembers::of_catalog(&plan));
         let meta = Meta::start(meta_config, Arc::clone(&host), Arc::clone(clock)).await?;
         let liveness = liveness(config, &gossip);
         let first_map = map.first();

@@ -1,6 +1,6 @@
 //! The worker that keeps the metadata of a datacenter's only node on two disks (module `metadata_copies`).
 //!
-//! Invariant: the second copy ends only when every raft group has reported another voter that is in step.
+//! Invariant: the second copy ends only when every raft group has reported that it survives this node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,7 +10,6 @@ use anyhow::Result;
 use meridian_control::Control;
 use meridian_partitions::Meta;
 use meridian_store::SharedMemory;
-use meridian_topology::GroupVoters;
 use meridian_types::NodeId;
 use meridian_workers::{Next, WorkError, Worker, Workers};
 use parking_lot::Mutex;
@@ -96,10 +95,7 @@ impl Worker for SecondCopy {
         let has_disks = !self.storage.volumes.data_disks().probed_disks().is_empty();
         if has_disks && !self.is_replicated && self.progress == Progress::Settled && self.control.nodes().len() > 1 {
             let reports = self.meta.group_voters(&BTreeSet::new()).await;
-            let is_elsewhere = |voters: &GroupVoters| {
-                voters.sets.iter().all(|set| set.iter().any(|node| *node != self.node && voters.in_step.contains(node)))
-            };
-            self.is_replicated = reports.iter().all(|report| report.voters.as_ref().is_some_and(is_elsewhere));
+            self.is_replicated = reports.iter().all(|report| report.has_rows_without(self.node));
         }
         Ok(self.keep().await?)
     }

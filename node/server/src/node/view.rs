@@ -72,10 +72,10 @@ impl View {
     fn voter_sets(&self, partition: PartitionId, map: Option<&DatacenterMap>) -> Vec<BTreeSet<NodeId>> {
         self.meta.voter_sets(partition).unwrap_or_else(|| {
             let planned = map.and_then(|map| match partition.is_catalog() {
-                true => Some(&map.groups.control),
-                false => Group::of(&map.groups.partitions, partition).map(|group| &group.replicas),
+                true => Some(map.groups.catalog()),
+                false => Group::of(&map.groups.partitions, partition).map(|group| group.replicas.clone()),
             });
-            planned.into_iter().map(|voters| voters.iter().copied().collect()).collect()
+            planned.into_iter().map(BTreeSet::from_iter).collect()
         })
     }
 

@@ -20,6 +20,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(recovery_shortens_a_snapshot, shape(1, 5).groups(4), LostSnapshotServed),
         scenario!(recovery_takes_the_latest_log, shape(1, 5).code([0, 0, 2]), RecoveryTakesAnyLog),
         scenario!(recovery_is_interrupted_at_every_step, shape(2, 3).groups(2).code([1, 1, 0])),
+        scenario!(recovery_of_two_nodes_keeps_the_last_bucket, shape(1, 2).auto()),
         scenario!(recovery_is_cancelled_when_the_lost_nodes_return, shape(1, 3).groups(2)),
         scenario!(recovery_without_a_replica_of_a_partition, shape(1, 5).groups(4)),
         scenario!(lost_nodes_are_shown_until_their_objects_are_deleted, shape(1, 4).code([0, 0, 0])),
@@ -45,6 +46,16 @@ pub async fn replace(scene: Scene<'_>, place: &str, lost: std::ops::Range<usize>
         scene.adopt_new_nodes()?;
     }
     Ok(())
+}
+
+/// The first node is destroyed as soon as it has acknowledged a bucket, and its link to the second one is slow.
+async fn recovery_of_two_nodes_keeps_the_last_bucket(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.impair("dc-a-1", "dc-a-2", Link { delay_us: 100_000, ..Link::default() })?;
+    scene.call("dc-a-1", Request::s3("PUT", "/last"), 200).await?;
+    scene.impair("dc-a-1", "dc-a-2", Link::CUT)?;
+    recover(scene, "dc-a-2", "dc-a-1").await?;
+    scene.insist("dc-a-2", Request::s3("HEAD", "/last")).await.map(drop)
 }
 
 /// Every row before the printed time is there, and every coded object. The others are readable, or listed as lost.

@@ -129,7 +129,7 @@ impl Control {
     /// Changes the control group's members to match the committed plan. Call it after `start` and after each change of
     /// the plan. The call is idempotent. `Meta::apply_plan` does this for the other groups.
     pub fn apply_plan(&self, plan: &GroupPlan) {
-        self.inner.proposing.group().change_members(GroupMembers::from(plan));
+        self.inner.proposing.group().change_members(GroupMembers::of_control(plan));
     }
 
     /// The membership change that is in progress, if this node leads the control group.
@@ -140,7 +140,7 @@ impl Control {
     /// Whether the control group has the members of the plan, as its leader reports.
     #[boxed]
     pub async fn has_reached(&self, plan: &GroupPlan) -> bool {
-        self.inner.host.has_members(GroupId::CONTROL, &GroupMembers::from(plan)).await
+        self.inner.host.has_members(GroupId::CONTROL, &GroupMembers::of_control(plan)).await
     }
 
     /// Sets whether a node is draining. A draining node gets no new volumes or mirrors, and its data is moved.

@@ -22,7 +22,7 @@ impl Meta {
             return vec![GroupReport { name: GroupName::Control, voters: None }];
         };
         let ids = [GroupId::CONTROL].into_iter().chain(plan.0.keys().copied());
-        // The control group has the members of the catalog.
+        // The voters of the control group are among those of the catalog.
         let reports: Vec<_> = ids.map(|id| self.reports_of(id, plan.of(id.max(GroupId::CATALOG)), down)).collect();
         join_all(reports).await.into_iter().flatten().collect()
     }

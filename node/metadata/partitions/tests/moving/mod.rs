@@ -63,7 +63,7 @@ impl Node {
         let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy();
         addresses.0.lock().insert(NodeId(id), channel);
         let groups = plan.partitions.iter().map(GroupMembers::from).collect();
-        let config = MetaConfig::placed(datacenter(1), groups, GroupMembers::from(plan));
+        let config = MetaConfig::placed(datacenter(1), groups, GroupMembers::of_catalog(plan));
         let config = MetaConfig { propose_wait_ms_max: 30_000, ..config };
         let meta = Meta::start(config, host.clone(), clock).await.unwrap();
         meta.apply_plan(plan);

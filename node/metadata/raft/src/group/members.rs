@@ -79,12 +79,22 @@ impl From<&Group> for GroupMembers {
     }
 }
 
-impl From<&GroupPlan> for GroupMembers {
-    /// The members of two raft groups: the control group, which stores the datacenter's topology, and the catalog,
-    /// which stores buckets and users.
-    fn from(plan: &GroupPlan) -> Self {
-        let first = *plan.control.first().expect("the control group has a voter");
-        Self::new(plan.control.iter().copied().collect(), first).with_learners(plan.learners.iter().copied())
+impl GroupMembers {
+    /// The members of the control group, which stores the datacenter's topology.
+    #[must_use]
+    pub fn of_control(plan: &GroupPlan) -> Self {
+        Self::on_every_node(&plan.control, plan)
+    }
+
+    /// The members of the catalog, which stores buckets and users.
+    #[must_use]
+    pub fn of_catalog(plan: &GroupPlan) -> Self {
+        Self::on_every_node(&plan.catalog(), plan)
+    }
+
+    fn on_every_node(voters: &[NodeId], plan: &GroupPlan) -> Self {
+        let first = *voters.first().expect("the control group has a voter");
+        Self::new(voters.iter().copied().collect(), first).with_learners(plan.learners.iter().copied())
     }
 }
 
