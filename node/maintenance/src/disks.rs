@@ -148,8 +148,7 @@ impl Disks {
 
     /// The disks of all nodes, by name.
     pub async fn list(&self) -> DiskListing {
-        let requests =
-            self.peers.siblings().iter().map(async |it| (it.name.to_string(), self.forward(&it, None).await));
+        let requests = self.peers.siblings().iter().map(async |it| (it.name.to_string(), self.list_of(&it).await));
         let mut listing = DiskListing { nodes: vec![self.own()], silent: BTreeMap::new() };
         for (name, reply) in join_all(requests).await {
             match reply {
@@ -171,16 +170,26 @@ impl Disks {
     /// The refusal names the cause and the next step.
     pub async fn change(&self, request: DiskRequest) -> Result<NodeDisks, DiskRefusal> {
         match self.peers.siblings().iter().find(|sibling| sibling.name.as_str() == request.node) {
-            Some(sibling) => self.forward(&sibling, Some(request)).await,
+            Some(sibling) => {
+                // Gossip finds a node only some time after its start, so the node itself is asked.
+                if !self.local.control.is_live(sibling.node) && self.send(&sibling, None).await.is_err() {
+                    return Err(DiskRefusal::Unavailable(format!("{} is down", sibling.name)));
+                }
+                self.send(&sibling, Some(request)).await
+            }
             None => self.change_own(request).await,
         }
     }
 
-    async fn forward(&self, sibling: &Sibling, change: Option<DiskRequest>) -> Result<NodeDisks, DiskRefusal> {
-        let unavailable = |reason: &str| DiskRefusal::Unavailable(format!("{} {reason}", sibling.name));
+    async fn list_of(&self, sibling: &Sibling) -> Result<NodeDisks, DiskRefusal> {
         if !self.local.control.is_live(sibling.node) {
-            return Err(unavailable("is down"));
+            return Err(DiskRefusal::Unavailable(format!("{} is down", sibling.name)));
         }
+        self.send(sibling, None).await
+    }
+
+    async fn send(&self, sibling: &Sibling, change: Option<DiskRequest>) -> Result<NodeDisks, DiskRefusal> {
+        let unavailable = |reason: &str| DiskRefusal::Unavailable(format!("{} {reason}", sibling.name));
         let deadline = if change.is_some() { DISK_COMMAND_DEADLINE } else { self.local.config.limits.call_deadline };
         let change = serde_json::to_string(&change).expect("a request is JSON");
         let (request, mut client) = (DisksRequest { caller: self.local.caller(), change }, sibling.client());
@@ -235,7 +244,7 @@ impl Disks {
         }
     }
 
-    /// Serves `forward` of another node, or `in_other_datacenter`.
+    /// Serves `send` of another node, or `in_other_datacenter`.
     pub(crate) async fn respond(self: Arc<Self>, change: String, is_for_datacenter: bool) -> String {
         let outcome = match serde_json::from_str(&change) {
             Ok(None) if is_for_datacenter => {
@@ -283,6 +292,13 @@ impl Disks {
         });
         changed.await.map_err(in_words).and_then(|changed| changed.map_err(in_words)).map_err(invalid)?;
         tracing::info!(disk = subject, ?action, "a data disk has changed");
+        if action == DiskAction::Add && self.local.control.is_led() {
+            // If the node dies, the others wait for its disks only if they know of them. A worker repeats the report.
+            let volumes = Arc::clone(&self.volumes);
+            if let Ok(counts) = meridian_env::spawn_blocking(move || volumes.segment_files().device_counts()).await {
+                let _ = self.local.control.report_disks(counts).await;
+            }
+        }
         Ok(cost.added_to(self.own()))
     }
 
