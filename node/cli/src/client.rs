@@ -37,13 +37,10 @@ impl ConnectionArgs {
         self.client_among(|_, _, _| true)
     }
 
-    /// Like `client`, but uses only the datacenter that contains `node`. It calls `node` itself only if that has no
-    /// siblings, because a removed node may never learn of its removal.
+    /// Like `client`, but uses only the datacenter that contains `node`. It calls `node` itself only if no sibling
+    /// responds, because a removed node may never learn of its removal.
     pub fn client_beside(&self, node: &str) -> Result<AdminClient> {
-        self.client_among(|_, datacenter, called| {
-            let is_beside = called.name != node || datacenter.nodes.len() == 1;
-            is_beside && datacenter.nodes.iter().any(|other| other.name == node)
-        })
+        self.client_ending_with(Some(node), |_, datacenter, _| datacenter.nodes.iter().any(|other| other.name == node))
     }
 
     /// Like `client`, but uses only the node `name`.
@@ -69,6 +66,14 @@ impl ConnectionArgs {
     }
 
     fn client_among(&self, is_used: impl Fn(usize, &ReadyDatacenter, &ReadyNode) -> bool) -> Result<AdminClient> {
+        self.client_ending_with(None, is_used)
+    }
+
+    fn client_ending_with(
+        &self,
+        last: Option<&str>,
+        is_used: impl Fn(usize, &ReadyDatacenter, &ReadyNode) -> bool,
+    ) -> Result<AdminClient> {
         let without =
             |name: &str| UsageError(format!("--endpoint needs {name} in the environment, or a --ready-file with keys"));
         let (endpoints, access_key, secret_key, ca_pem) = match (&self.endpoint, &self.ready_file) {
@@ -92,7 +97,9 @@ impl ConnectionArgs {
                 let nodes =
                     datacenters.flat_map(|(position, dc)| dc.nodes.iter().map(move |node| (position, dc, node)));
                 let nodes = nodes.filter(|(position, dc, node)| is_used(*position, dc, node)).map(|(_, _, node)| node);
-                (nodes.map(|node| node.rest.clone()).collect(), ready.access_key, ready.secret_key, ready.ca_pem)
+                let mut nodes: Vec<&ReadyNode> = nodes.collect();
+                nodes.sort_by_key(|node| Some(node.name.as_str()) == last);
+                (nodes.iter().map(|node| node.rest.clone()).collect(), ready.access_key, ready.secret_key, ready.ca_pem)
             }
         };
         let first = endpoints.first().ok_or_else(|| UsageError("the ready file names no such node".to_owned()))?;

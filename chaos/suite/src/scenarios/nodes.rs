@@ -23,6 +23,7 @@ pub fn all() -> Vec<Scenario> {
     vec![
         scenario!(node_commands, shape(2, 3).code([1, 0, 0])),
         scenario!(removal_through_the_removed_node, shape(1, 3)),
+        scenario!(commands_about_the_node_that_is_left, shape(1, 2).auto()),
         scenario!(session_on_a_failed_disk, shape(2, 1)),
         scenario!(failed_sync_of_the_second_copy, shape(1, 3), AcknowledgedBeforeSync),
         scenario!(blob_deletes_while_a_replica_moves, shape(1, 3)),
@@ -47,6 +48,14 @@ async fn node_commands(scene: Scene<'_>) -> Result<()> {
         scene.eventually("C17", "", async || scene.command(None, line).await).await?;
     }
     scene.retire(&scene.at("dc-a-1")).await
+}
+
+/// The ready file still names the removed node.
+async fn commands_about_the_node_that_is_left(scene: Scene<'_>) -> Result<()> {
+    scene.settle().await?;
+    scene.run("dc-a-1", "node remove dc-a-2").await?;
+    scene.retire(&scene.at("dc-a-2")).await?;
+    scene.command(None, "disk add dc-a-1 /disks/new").await.map(drop).map_err(anyhow::Error::msg)
 }
 
 /// A request that waits for a causal token must end, even if the node's raft groups have stopped.
