@@ -56,6 +56,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(removal_with_a_snapshot, shape(2, 1).code([0, 0, 0])),
         scenario!(growth_of_an_heir, shape(2, 1)),
         scenario!(joining_five_distant_nodes, Settings { distance_ms: 100, ..shape(1, 5).code([0, 0, 0]) }),
+        scenario!(joining_while_another_has_not_copied_the_catalog, shape(1, 1).auto()),
         scenario!(joining_with_too_few_nodes, shape(1, 2).code([0, 0, 1])),
     ]
 }
@@ -628,6 +629,20 @@ async fn joining_five_distant_nodes(scene: Scene<'_>) -> Result<()> {
     scene.run("dc-a", "class set STANDARD --replication 100").await?;
     scene.settle().await?;
     scene.expect_all("dc-b", "before", SIZES).await
+}
+
+/// dc-b starts only after dc-c was named. Neither may wait for the other for good.
+async fn joining_while_another_has_not_copied_the_catalog(scene: Scene<'_>) -> Result<()> {
+    begin_with_objects(scene).await?;
+    scene.run("dc-a", "dc add dc-b --nodes 1").await?;
+    pass(5).await;
+    let early = scene.command(None, "dc add dc-c --nodes 1").await;
+    ensure!(early.as_ref().is_err_and(|error| error.contains("dc-b does not respond")), "{early:?}");
+    scene.adopt_new_nodes()?;
+    scene.run("dc-a", "dc add dc-c --nodes 1").await?;
+    scene.adopt_new_nodes()?;
+    scene.settle().await?;
+    scene.expect_all("dc-b,dc-c", "before", SIZES).await
 }
 
 /// A datacenter that can't meet the replica code would never become ready. Its refusal leaves nothing behind.

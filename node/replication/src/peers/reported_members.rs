@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use meridian_index::{DatacenterRow, merge_datacenter, queries};
+use meridian_index::{DatacenterRow, DatacenterState, merge_datacenter, queries};
 use meridian_types::{DatacenterId, PartitionId};
 use meridian_wire::replication::DatacentersReply;
 use parking_lot::Mutex;
@@ -100,10 +100,14 @@ impl Peers {
         self.reported_members.0.lock().values().cloned().collect()
     }
 
-    /// The datacenter rows of the local catalog, as a reply to another datacenter.
+    /// The datacenter rows of the local catalog, as a reply to another datacenter. While this one copies the catalog,
+    /// it adds the joining ones that were reported to it: it waits for them, and they start only when it knows them.
     pub(crate) fn datacenters_reply(&self) -> Result<DatacentersReply, String> {
         let view = self.local.meta.local_view(PartitionId::CATALOG).map_err(|error| error.to_string())?;
-        let rows = queries::datacenters(&view).map_err(|error| error.to_string())?;
+        let mut rows = queries::datacenters(&view).map_err(|error| error.to_string())?;
+        let mut joining = self.reported_members();
+        joining.retain(|it| it.state == DatacenterState::Joining && rows.iter().all(|row| row.id != it.id));
+        rows.append(&mut joining);
         let silent = self.sources.all().into_iter().filter(|source| source.is_silent());
         Ok(DatacentersReply {
             rows: rows.iter().map(|row| row.encode().into()).collect(),
@@ -120,7 +124,6 @@ impl Peers {
 
 #[cfg(test)]
 mod tests {
-    use meridian_index::DatacenterState;
     use meridian_types::{Stamp, Timestamp};
 
     use super::*;
