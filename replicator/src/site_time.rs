@@ -35,6 +35,8 @@ pub struct TimeNote {
     /// The step that is on probation, and how long that still lasts. Zero without one.
     pub step_ms: u64,
     pub left_ms: u64,
+    /// The date from which on stamps have their lead. Zero without one.
+    pub lead_since: Timestamp,
 }
 
 /// What the nodes of a datacenter tell each other, so that they doubt and believe together.
@@ -96,6 +98,7 @@ pub struct SiteTime {
     probation_ms_max: u64,
     stamps: Line,
     lead: Option<Line>,
+    lead_since: Timestamp,
     trusted: Line,
     probation: Option<Probation>,
 }
@@ -108,6 +111,7 @@ impl SiteTime {
             probation_ms_max,
             stamps: Line::new(last, now),
             lead: None,
+            lead_since: note.lead_since,
             trusted: Line::new(note.trusted, now),
             probation: Some(probation).filter(|it| it.step_ms > 0),
         };
@@ -142,7 +146,19 @@ impl SiteTime {
         let has_lead = self.lead.is_some() || seen.ms_since(now.shown) > LEAD_MS_MIN;
         if has_lead && seen.ms_since(self.stamps(now)) > 0 {
             self.lead = Some(Line::new(seen, now));
+            if self.lead_since == Timestamp::ZERO {
+                self.lead_since = self.trusted.at(now).min(now.date);
+            }
         }
+    }
+
+    /// The lead, if a client that names `time` as a moment must mean a date, whose writes have later stamps. That is so
+    /// for the times that the stamps have skipped, and for those within one lead of now.
+    pub fn lead_ms_over(&self, time: Timestamp, now: ClockReading) -> Option<u64> {
+        let lead_ms = self.lead.map_or(0, |lead| lead.slowly_at(now).ms_since(now.shown));
+        let is_a_date = time > self.lead_since && time <= now.shown.plus_ms(LEAD_MS_MIN / 2);
+        let is_shifted = time.ms_since(self.lead_since) < lead_ms || now.shown.ms_since(time) < lead_ms;
+        (lead_ms > LEAD_MS_MIN && is_a_date && is_shifted).then_some(lead_ms)
     }
 
     /// Takes the times of another node of this datacenter, whose clock agrees with this one.
@@ -162,6 +178,9 @@ impl SiteTime {
             }
         }
         self.lead = self.lead.filter(|lead| lead.slowly_at(now) > now.shown);
+        if self.lead.is_none() {
+            self.lead_since = Timestamp::ZERO;
+        }
         self.stamps = Line::new(self.stamps(now).max(self.trusted(now)), now);
     }
 
@@ -187,7 +206,8 @@ impl SiteTime {
 
     pub fn note(&self, now: ClockReading) -> TimeNote {
         let Probation { step_ms, ends_ms } = self.probation.unwrap_or(Probation { step_ms: 0, ends_ms: 0 });
-        TimeNote { trusted: self.trusted_through(now), step_ms, left_ms: ends_ms.saturating_sub(now.monotonic_ms) }
+        let left_ms = ends_ms.saturating_sub(now.monotonic_ms);
+        TimeNote { trusted: self.trusted_through(now), step_ms, left_ms, lead_since: self.lead_since }
     }
 }
 
@@ -267,6 +287,18 @@ mod tests {
         let time = restarted(&time, wrong, reading(0, 0));
         let later = reading(1000, 1000);
         assert_eq!((time.stamps(later), time.trusted(later)), (at(YEAR_MS + 990), at(1000)));
+    }
+
+    #[test]
+    fn dates_since_a_lead_began_name_no_moment_also_after_a_restart() {
+        let wrong = reading(YEAR_MS, 0);
+        let mut time = started(wrong);
+        time.follow(wrong.date, wrong);
+        let corrected = reading(HOUR_MS, 0);
+        let now = reading(DAY_MS, 0);
+        let time = restarted(&restarted(&time, wrong, corrected), corrected, now);
+        let leads = [0, HOUR_MS, DAY_MS, YEAR_MS].map(|ms| time.lead_ms_over(at(ms), now));
+        assert_eq!(leads, [None, Some(YEAR_MS - DAY_MS), Some(YEAR_MS - DAY_MS), None]);
     }
 
     #[test]

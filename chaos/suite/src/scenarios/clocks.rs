@@ -31,6 +31,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(start_of_the_only_node_a_year_ahead, shape(1, 1), UnconfirmedTimeTrusted),
         scenario!(start_of_the_only_site_a_year_ahead, shape(1, 3), UnconfirmedTimeTrusted),
         scenario!(start_of_the_only_node_a_year_behind, shape(1, 1)),
+        scenario!(lifetimes_after_writes_a_year_behind, shape(1, 1)),
         scenario!(jump_of_the_only_node, shape(1, 1), UnconfirmedTimeTrusted),
         scenario!(jump_of_the_only_site, shape(1, 3), UnconfirmedTimeTrusted),
         scenario!(writes_after_a_start_of_the_only_node_a_year_ahead, shape(1, 1).auto(), UnconfirmedTimeTrusted),
@@ -263,6 +264,30 @@ async fn start_of_the_only_node_a_year_behind(scene: Scene<'_>) -> Result<()> {
     one_wrong_start(scene, -YEAR_MS).await
 }
 
+/// The clients have the wrong date too.
+async fn lifetimes_after_writes_a_year_behind(scene: Scene<'_>) -> Result<()> {
+    let lock = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>\
+        <Mode>COMPLIANCE</Mode><Days>30</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
+    let restart = async |ms: i64| {
+        scene.kill("dc-a").await?;
+        jump_with_clients(scene, "dc-a", ms);
+        scene.start("dc-a");
+        anyhow::Ok(())
+    };
+    scene.insist("dc-a", Request::s3("PUT", "/bucket").header("x-amz-bucket-object-lock-enabled", "true")).await?;
+    scene.insist("dc-a", Request::s3("PUT", "/bucket?object-lock").document(lock)).await?;
+    restart(-YEAR_MS).await?;
+    let stored = scene.insist("dc-a", put("key", 1).with_checksum()).await?;
+    let version = format!("key?versionId={}", stored.header("x-amz-version-id"));
+    let assigned = scene.insist("dc-a", Request::rest("GET", "/dir/assign?ttl=1h")).await?.json();
+    let blob = format!("/{}", assigned["fid"].as_str().context("a fid")?);
+    scene.call("dc-a", Request::rest("PUT", &blob).body("a blob"), 201).await?;
+    restart(YEAR_MS).await?;
+    scene.settle().await?;
+    scene.call("dc-a", request("DELETE", &version), 403).await?;
+    scene.call("dc-a", Request::rest("GET", blob), 200).await.map(drop)
+}
+
 async fn jump_of_the_only_node(scene: Scene<'_>) -> Result<()> {
     let dated = Dated::write(scene).await?;
     jump_for(scene, "dc-a", 200).await;
@@ -285,6 +310,10 @@ async fn writes_after_a_start_of_the_only_node_a_year_ahead(scene: Scene<'_>) ->
     scene.restart("dc-a").await?;
     dated.check(scene).await?;
     scene.expect_all("dc-a", "ahead", SIZES).await?;
+    pass(10).await;
+    let now = jiff::Timestamp::from_millisecond(SystemClock::new().wall().unix_ms() as i64)?;
+    let restore = scene.command(None, &format!("bucket restore bucket --dry-run --to {now:.0}")).await;
+    ensure!(restore.as_ref().is_err_and(|error| error.contains("ahead of the clock")), "{restore:?}");
     let refusal = scene.command(None, "dc add dc-b --nodes 2").await.err().unwrap_or_default();
     ensure!(refusal.contains("timing.clock_ahead_until_s"), "{refusal}");
     Ok(())

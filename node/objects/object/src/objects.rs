@@ -233,6 +233,11 @@ impl Objects {
         self.rows.now_unix_ms()
     }
 
+    /// See `Rows::lifetimes_from_unix_ms`.
+    pub fn lifetimes_from_unix_ms(&self) -> u64 {
+        self.rows.lifetimes_from_unix_ms()
+    }
+
     /// The free transfer memory: the sum over the budgets for small and for large buffers.
     pub fn transfer_memory_free_bytes(&self) -> usize {
         self.parts.chunks.memory_free_bytes()

@@ -152,6 +152,16 @@ impl Rows {
         self.node.clock.date().unix_ms()
     }
 
+    /// The date from which a new retention, lock or time to live counts. A clock that is behind does not shorten them.
+    pub fn lifetimes_from_unix_ms(&self) -> u64 {
+        self.node.clock.latest_date().unix_ms()
+    }
+
+    /// How far stamps are ahead of the date, if the writes of the date `moment` have later stamps for that reason.
+    pub fn lead_ms_over(&self, moment: Timestamp) -> Option<u64> {
+        self.node.clock.lead_ms_over(moment)
+    }
+
     /// # Errors
     /// `Unavailable` while this datacenter accepts no writes.
     pub fn check_writable(&self) -> Result<(), ObjectError> {

@@ -156,6 +156,16 @@ impl HybridClock {
         self.shared.of_site(SiteTime::doubt).flatten()
     }
 
+    /// See `SiteTime::lead_ms_over`.
+    pub fn lead_ms_over(&self, moment: Timestamp) -> Option<u64> {
+        self.shared.of_site(|time, now| time.lead_ms_over(moment, now)).flatten()
+    }
+
+    /// The date, unless it is before one that was trusted already. Several datacenters take no write then.
+    pub fn latest_date(&self) -> Timestamp {
+        self.shared.of_site(SiteTime::trusted_through).unwrap_or(Timestamp::ZERO).max(self.date())
+    }
+
     /// Windows of history are measured up to this time at most, because stamps may have followed a wrong date.
     pub fn windows_aged_through(&self) -> Timestamp {
         self.shared.of_site(SiteTime::trusted_through).unwrap_or(Timestamp::MAX)

@@ -27,7 +27,7 @@ impl ObjectGateway {
         headers: &http::HeaderMap,
         mut attributes: Attributes,
     ) -> S3Result<Attributes> {
-        check_future(attributes.retention, self.objects.now_unix_ms())?;
+        check_future(attributes.retention, self.objects.lifetimes_from_unix_ms())?;
         // Event holds are not supported. If their header were ignored, the client would assume that the hold is set.
         if let Some(name) = headers.keys().find(|name| name.as_str().starts_with("x-amz-object-lock-event-hold")) {
             return Err(header_not_implemented(name.as_str()));

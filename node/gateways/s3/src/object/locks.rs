@@ -101,7 +101,7 @@ impl ObjectGateway {
             }
             _ => return Err(malformed_xml()),
         };
-        check_future(retention, self.objects.now_unix_ms())?;
+        check_future(retention, self.objects.lifetimes_from_unix_ms())?;
         let change = ChangeRequest {
             bucket: row.name.clone(),
             key: object_key(&input.key)?,

@@ -79,7 +79,7 @@ impl Blobs {
         let now = self.rows.now_unix_ms();
         let head = Head {
             modified_unix_ms: put.modified_unix_ms.unwrap_or(now),
-            expires_unix_ms: self.expiry_of(fid.volume, put.ttl_ms, now)?,
+            expires_unix_ms: self.expiry_of(fid.volume, put.ttl_ms, self.rows.lifetimes_from_unix_ms())?,
             checksum: 0,
             name: put.name,
             content_type: put.content_type,

@@ -193,6 +193,15 @@ impl History {
         }
         let since = self.history_since(bucket, holds);
         let time = Timestamp::from_raw(Timestamp::from_unix_ms(unix_ms + 1).raw().saturating_sub(1));
+        if let Some(lead_ms) = self.rows().lead_ms_over(time) {
+            return Err(missing(format!(
+                "since a write with a date in the future, the times of the history are {} ahead of the clock: name a \
+                 snapshot, or a modification time that a listing shows. For {}, that is about {}",
+                meridian_types::short_duration(lead_ms),
+                compact_time(unix_ms),
+                compact_time(unix_ms + lead_ms)
+            )));
+        }
         if time < since {
             let since = compact_time(since.unix_ms());
             return Err(missing(format!(

@@ -249,7 +249,7 @@ impl History {
     }
 
     fn check_lock_end(&self, bucket: &BucketRow, until_unix_ms: u64) -> Result<(), ObjectError> {
-        match until_unix_ms.saturating_sub(self.rows().now_unix_ms()) {
+        match until_unix_ms.saturating_sub(self.rows().lifetimes_from_unix_ms()) {
             lock_ms @ 1..=KEPT_MS_MAX => self.ceilings(bucket).check_snapshot_lock(lock_ms),
             _ => Err(invalid("lock", "it must end within the next 3650 days")),
         }

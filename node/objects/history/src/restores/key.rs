@@ -148,7 +148,7 @@ impl<'w> KeyWriter<'w> {
             RestoreContent::Copy { list, .. } => list.chunks.clone(),
             RestoreContent::Absent | RestoreContent::Held(_) => Vec::new(),
         });
-        let locked = with_default_lock(bucket, Attributes::default(), rows.now_unix_ms());
+        let locked = with_default_lock(bucket, Attributes::default(), rows.lifetimes_from_unix_ms());
         let write = RestoreWrite {
             bucket: bucket.id,
             key: key.clone(),

@@ -162,7 +162,7 @@ impl Edits<'_> {
             return Err(ObjectError::PreconditionFailed(FailedCondition::ChangedDuringEdit));
         }
         self.objects.mark_if_expiring(bucket, &attributes).await?;
-        let mut attributes = self.objects.with_lock(bucket, attributes, self.objects.now_unix_ms())?;
+        let mut attributes = self.objects.with_lock(bucket, attributes, self.objects.lifetimes_from_unix_ms())?;
         let storage = self.objects.buckets.storage(bucket, &mut attributes).await?;
         self.objects.rows.trace().check_copies(storage.code.other_datacenters())?;
         let (patches, size) = self.patches(bucket, &old, &change, length, &mut attributes).await?;

@@ -130,7 +130,7 @@ impl Objects {
             self.parts.quotas.check_quota(bucket, &request.key, Addition::Object { size }).await?;
         }
         let has_retention = request.attributes.retention.is_some();
-        let mut attributes = self.with_lock(bucket, request.attributes, self.now_unix_ms())?;
+        let mut attributes = self.with_lock(bucket, request.attributes, self.lifetimes_from_unix_ms())?;
         attributes.retention.take_if(|_| !has_retention && is_bookkeeping(&request.key));
         let new = self.parts.data_keys.new_encryption(bucket, &request.key, &requested).await?;
         attributes.encryption = new.as_ref().map(|new| new.encryption.clone());
@@ -190,7 +190,7 @@ impl Objects {
 
     /// The attributes of a new object that expires after `ttl_ms`.
     pub fn expiring(&self, mut attributes: Attributes, ttl_ms: u64) -> Attributes {
-        let expires = self.now_unix_ms().saturating_add(ttl_ms).to_string();
+        let expires = self.lifetimes_from_unix_ms().saturating_add(ttl_ms).to_string();
         attributes.user_metadata.retain(|(name, _)| name != EXPIRY_METADATA);
         attributes.user_metadata.push((EXPIRY_METADATA.to_owned(), expires));
         attributes
