@@ -195,7 +195,9 @@ def test_a_grown_cluster_gets_tls_and_further_names(grown):
     assert "s3.example.com" in grown.must("tls", "issue", "--name", "s3.example.com", "--dry-run")
     assert (grown.directory / "ready.json").read_text() == before and not (grown.home / "client-tls").exists()
 
-    assert "restart them one at a time" in grown.must("tls", "issue", "--name", "{datacenter}.example.com")
+    printed = grown.must("tls", "issue", "--name", "{datacenter}.example.com")
+    assert "restart them one at a time" in printed
+    assert "can be stopped" in grown.must(*printed.split("\n  meridian ")[1].split())
     shutil.copytree(grown.directory / "dc-b/dc-b-1", grown.top / "dc-b-1", dirs_exist_ok=True)
     grown.kill("dc-b-1")
     grown.start("dc-b-1")

@@ -61,5 +61,14 @@ fn next_steps(all: &[Issued]) -> Vec<String> {
         let nodes: Vec<&str> = all.iter().filter(|it| it.outcome == outcome).map(|it| it.node.as_str()).collect();
         (!nodes.is_empty()).then(|| format!("{step} {}", nodes.join(", ")))
     };
-    steps.into_iter().filter_map(for_nodes).collect()
+    let mut lines: Vec<String> = steps.into_iter().filter_map(for_nodes).collect();
+    let plain: Vec<&Issued> = all.iter().filter(|it| it.former_endpoint.starts_with("http:")).collect();
+    if !plain.is_empty() {
+        lines.push(
+            "Until its restart, commands reach a node only with --endpoint. Before each restart, run:".to_owned(),
+        );
+    }
+    let ask = |it: &Issued| format!("  meridian node can-stop {} --wait 1h --endpoint {}", it.node, it.former_endpoint);
+    lines.extend(plain.into_iter().map(ask));
+    lines
 }

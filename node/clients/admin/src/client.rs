@@ -130,7 +130,10 @@ impl AdminApi for AdminClient {
 }
 
 fn no_node(at: &str) -> AdminError {
-    AdminError::unanswered(format!("no node responds at {at}; is the cluster running?"))
+    let plain =
+        " A node without TLS, as before its restart after `meridian tls issue`, needs --endpoint http://HOST:PORT";
+    let advice = if at.starts_with("https:") { plain } else { "" };
+    AdminError::unanswered(format!("no node responds at {at}; is the cluster running?{advice}"))
 }
 
 /// Returns the earliest endpoint of the list that responds within `ALIVE_DEADLINE`. If all are slower, as they are on a

@@ -82,6 +82,8 @@ pub struct Issued {
     pub outcome: IssueOutcome,
     /// Empty if it keeps its certificate.
     pub names: Vec<String>,
+    /// The REST endpoint that `ready.json` had before. A node that has no TLS yet responds there until it restarts.
+    pub former_endpoint: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -117,9 +119,10 @@ pub fn issue(directory: &Path, options: &IssueOptions) -> Result<Vec<Issued>> {
             let public = options.public_address.as_ref().map(|host| host_of(host, &node.name, &datacenter.name));
             let outcome = outcome_for(&home, files.iter().find(|file| file.node.name == node.name));
             let mut hosts = hosts_in(&files, &node.name);
+            let former_endpoint = node.rest.clone();
             hosts.insert(secure(node, public.as_deref())?);
             let names = if outcome == IssueOutcome::Kept { Vec::new() } else { all_names(&home, hosts, &further) };
-            all.push(Issued { node: node.name.clone(), directory: home, outcome, names });
+            all.push(Issued { node: node.name.clone(), directory: home, outcome, names, former_endpoint });
         }
         if let Some(first) = datacenter.nodes.first() {
             datacenter.s3 = first.s3.clone();
