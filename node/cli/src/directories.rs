@@ -25,6 +25,12 @@ fn expand_into(pattern: &Path, directories: &mut Vec<PathBuf>) -> Result<(), Usa
     }
     let braces = text.split_once('{').and_then(|(before, rest)| Some((before, rest.split_once('}')?)));
     let Some((before, (range, after))) = braces.filter(|(_, (range, _))| range.contains("..")) else {
+        if is_a_list(text) && !pattern.exists() {
+            return Err(refuse(
+                "this looks like a list; give each directory as an argument of its own, or a range as in \
+                 /data{1...4}, without quotes. If it is the name of one directory, create that first",
+            ));
+        }
         directories.push(pattern.to_owned());
         return Ok(());
     };
@@ -39,6 +45,12 @@ fn expand_into(pattern: &Path, directories: &mut Vec<PathBuf>) -> Result<(), Usa
         expand_into(Path::new(&format!("{before}{number:0width$}{after}")), directories)?;
     }
     Ok(())
+}
+
+/// Whether a path has what a shell or another program would have split or removed.
+fn is_a_list(text: &str) -> bool {
+    let has_separator = [" /", " ./", ",", ";", ":/"].iter().any(|separator| text.contains(separator));
+    has_separator || text.starts_with(['"', '\''])
 }
 
 #[cfg(test)]
@@ -59,5 +71,9 @@ mod tests {
         for wrong in ["d{1..4}", "d{4...1}", "d{a...c}", "d{1...999999999}", "http://host{1...4}/d"] {
             assert_eq!(expanded(wrong), None, "{wrong}");
         }
+        for list in ["/d1 /d2", "/d1,/d2", "d1,d2", "/d1:/d2", "/d{1,2}", "\"/d{1...2}\""] {
+            assert_eq!(expanded(list), None, "{list}");
+        }
+        assert_eq!(expanded("/my data").unwrap(), "/my data");
     }
 }

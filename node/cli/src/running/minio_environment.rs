@@ -139,9 +139,9 @@ impl MinioEnvironment {
     }
 }
 
-/// Spaces separate the directories in a variable.
+/// Spaces separate the directories in a variable. `docker run --env-file` leaves the quotes around its value.
 fn listed(value: &str) -> Result<Vec<PathBuf>, UsageError> {
-    expand(&value.split_whitespace().map(PathBuf::from).collect::<Vec<_>>())
+    expand(&value.trim().trim_matches(['"', '\'']).split_whitespace().map(PathBuf::from).collect::<Vec<_>>())
 }
 
 fn is_obeyed(name: &str) -> bool {
