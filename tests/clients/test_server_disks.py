@@ -176,3 +176,21 @@ def test_directories_that_do_not_belong_together_are_refused(drives):
         drives.given = given
         assert reason in drives.refusal(**MINIO)
     assert not (drives.home / "d4").exists()
+
+
+def test_a_copy_of_a_store_leaves_the_original_alone(drives):
+    def files():
+        return {path: path.stat().st_mtime_ns for path in drives.home.glob("d?/**/*") if path.is_file()}
+
+    with drives.started("d1", "d2"):
+        drives.write()
+    for name in ["1", "2"]:
+        shutil.copytree(drives.home / f"d{name}", drives.home / f"copy{name}")
+    before = files()
+    for given in [["copy1"], ["copy1", "copy2"]]:
+        drives.given = given
+        assert "is a copy of" in drives.failure()
+    assert files() == before
+    (drives.home / "d1").rename(drives.home / "away")
+    with drives.started("copy1", "d2"):
+        assert drives.has_all()

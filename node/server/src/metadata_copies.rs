@@ -13,6 +13,7 @@ mod ledger;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, TryLockError};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,6 +27,7 @@ use parking_lot::Mutex;
 use self::choice::{Choice, CopyList, Sighting, choose};
 pub(crate) use self::keeper::{Keeper, Progress};
 use self::ledger::{FORCE, Ledger, State, sight};
+use crate::UsageError;
 use crate::config::NodeConfig;
 use crate::data_files::{IDENTITY, Mirror, Mirrors};
 use crate::identity::{IdentityError, METADATA};
@@ -128,6 +130,31 @@ fn chosen(all: &[Sighting]) -> Result<Option<(&Sighting, Vec<&Sighting>)>> {
     }
 }
 
+/// A copy of a data directory names the disks of the original, and would overwrite them.
+fn check_is_original(config: &NodeConfig, own: &Sighting) -> Result<()> {
+    let Some(list) = own.list.as_ref().filter(|it| !it.directories.is_empty() && !hints(config).is_empty()) else {
+        return Ok(());
+    };
+    let (original, copy) = (&list.data_directory, absolute(&config.data));
+    let file_id = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    let is_another = *original != copy && file_id(original) != file_id(&copy);
+    if is_another && ledger::read_list(original, &owner(config)).is_some() {
+        bail!(UsageError(format!(
+            "{} is a copy of {}, and would write to the other disks of that store; nothing was changed. Start the copy \
+             on another machine. If it replaces the original, unmount that or move it aside",
+            copy.display(),
+            original.display()
+        )));
+    }
+    Ok(())
+}
+
+/// A simulated machine has no working directory.
+fn absolute(path: &Path) -> PathBuf {
+    let absolute = std::path::absolute(path).ok().filter(|_| !meridian_env::simulation::is_simulated());
+    absolute.unwrap_or_else(|| path.to_owned())
+}
+
 impl MetadataCopies {
     /// Chooses the copy to start from, and makes it the data directory of `config`. It writes nothing.
     ///
@@ -135,6 +162,7 @@ impl MetadataCopies {
     /// If that copy may be missing acknowledged writes, or if another process runs on another copy.
     pub(crate) fn find(config: &mut NodeConfig) -> Result<Arc<Self>> {
         let all = sightings(config, config.server.as_ref().map(|server| server.root.as_path()));
+        check_is_original(config, &all[0])?;
         for seen in all.iter().filter(|it| it.mark.is_some()) {
             let lock = File::open(seen.directory.join("lock"));
             if lock.is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock))) {
@@ -174,6 +202,7 @@ impl MetadataCopies {
         ended.retain(|id| !copies.contains_key(id));
         list.end(&ended, boot_counter);
         list.current = copies.keys().copied().collect();
+        list.data_directory = absolute(&config.data);
 
         let hints = hints(config);
         let witnesses = all.iter().filter(|it| it.list.is_some() && !hints.contains(&it.directory));

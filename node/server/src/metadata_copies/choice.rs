@@ -23,6 +23,8 @@ pub(super) struct CopyList {
     pub ended: Vec<EndedCopy>,
     /// Where the data disks have their lists and copies.
     pub directories: BTreeSet<PathBuf>,
+    /// The configured data directory at the last start. It tells a copy of that directory from the original.
+    pub data_directory: PathBuf,
 }
 
 /// Shows that a directory was a complete copy.

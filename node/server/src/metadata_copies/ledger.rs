@@ -230,6 +230,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let mut list = CopyList { revision: 3, current: [7, 8].into(), ..CopyList::default() };
         list.directories.insert("/d".into());
+        list.data_directory = "/a".into();
         list.end(&[8].into(), 5);
         let state = State {
             list: list.clone(),
@@ -243,7 +244,7 @@ mod tests {
         Ledger::new("n".to_owned(), Vec::new(), state).write_copy(directory.path(), 7, &list).unwrap();
         let bytes = |name| std::fs::read(directory.path().join(name)).unwrap();
         let unchecked = |name| hex::encode(bytes(name).split_last_chunk::<4>().unwrap().0);
-        assert_eq!(unchecked(LIST), "9d01016e010301070108000501022f64");
+        assert_eq!(unchecked(LIST), "9d01016e010301070108000501022f64022f61");
         assert_eq!(unchecked(MARK), "9e01016e0701");
         assert_eq!(read_list(directory.path(), "n"), Some(list));
         assert!(probe(directory.path(), "n").is_ok() && probe(directory.path(), "m").is_err());

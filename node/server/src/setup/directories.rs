@@ -96,14 +96,16 @@ impl ServerDirectory {
         let given_count = all.len();
         let cluster = all.iter().find_map(|seen| seen.cluster.clone());
         // The other directories of the store are still its disks, and one of them may be the first.
-        for seen in record.mounts.keys().map(|path| Seen::of(Path::new(path))) {
-            let is_own = seen.cluster.is_some() && (cluster.is_none() || seen.cluster == cluster);
-            let is_original = seen.has_data_directory && all.iter().any(|copy| copy.has_data_directory);
-            if is_own
-                && !is_original
-                && all.iter().all(|other| other.path.canonicalize().ok() != seen.path.canonicalize().ok())
-            {
-                all.push(seen);
+        let mut others: Vec<Seen> = record.mounts.keys().map(|path| Seen::of(Path::new(path))).collect();
+        others.retain(|seen| seen.cluster.is_some() && (cluster.is_none() || seen.cluster == cluster));
+        others.retain(|seen| all.iter().all(|given| given.path.canonicalize().ok() != seen.path.canonicalize().ok()));
+        // A copy leaves the directories of its original alone. `MetadataCopies::find` refuses it if it needs them.
+        let has_data_directory = |seen: &Seen| seen.has_data_directory;
+        if !(all.iter().any(has_data_directory) && others.iter().any(has_data_directory)) {
+            for seen in others {
+                if all.iter().all(|other| other.path.canonicalize().ok() != seen.path.canonicalize().ok()) {
+                    all.push(seen);
+                }
             }
         }
         let first = check(&all, &record)?;
