@@ -39,9 +39,17 @@ pub(crate) struct Record {
     pub revision: u64,
     /// The directory with the node's data directory.
     pub first: String,
-    /// All directories that the server has had, each with the mount point of its file system.
-    pub mounts: BTreeMap<String, String>,
+    /// All directories that the server has had, each with its place in its file system.
+    pub mounts: BTreeMap<String, Mounted>,
     files: BTreeMap<String, Version>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Mounted {
+    /// The mount point of the file system.
+    pub point: String,
+    /// How many directories it is below the root of that file system. 0 if that is unknown.
+    pub depth: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,11 +77,12 @@ pub(crate) fn record_of(directory: &Path) -> Option<Record> {
 }
 
 /// Where the file system of a directory is mounted.
-pub(crate) fn mount_of(directory: &Path) -> io::Result<PathBuf> {
+pub(crate) fn mount_of(directory: &Path) -> io::Result<Mounted> {
     let real = directory.canonicalize()?;
     let device = real.metadata()?.dev();
     let same = real.ancestors().take_while(|path| path.metadata().is_ok_and(|it| it.dev() == device));
-    Ok(same.last().unwrap_or(&real).to_owned())
+    let point = same.last().unwrap_or(&real).to_string_lossy().into_owned();
+    Ok(Mounted { point, depth: meridian_env::disk::depth_in_file_system(&real).unwrap_or(0) as u64 })
 }
 
 /// The names of the access log and the audit trail, if the node writes them beside its configuration.
@@ -210,7 +219,7 @@ pub(crate) fn exchange(directories: &[PathBuf], first: &Path) -> Result<()> {
     let before = newest.record.clone().unwrap_or_default();
     let text = |path: &Path| path.to_string_lossy().into_owned();
     let mut record = Record { first: text(first), files: BTreeMap::new(), ..before.clone() };
-    let mounts = all.iter().filter_map(|it| Some((text(&it.directory), text(&mount_of(&it.directory).ok()?))));
+    let mounts = all.iter().filter_map(|it| Some((text(&it.directory), mount_of(&it.directory).ok()?)));
     record.mounts.extend(mounts);
     let hashes = wanted.iter().map(|(name, file)| (*name, file.version.sha256));
     let is_same = hashes.eq(before.files.iter().map(|(name, version)| (name.as_str(), version.sha256)));
@@ -273,9 +282,10 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let files = [("f".to_owned(), Version { sha256: [9; 32], changed_ns: 1 })].into();
-        let record = Record { revision: 2, first: "/a".into(), mounts: [("/a".into(), "/".into())].into(), files };
+        let mounts = [("/a".into(), Mounted { point: "/".into(), depth: 1 })].into();
+        let record = Record { revision: 2, first: "/a".into(), mounts, files };
         let bytes = encode_record(RecordKind::ServerFiles, &record);
-        let expected = format!("9f0102022f6101022f61012f010166{}02", "09".repeat(32));
+        let expected = format!("9f0102022f6101022f61012f01010166{}02", "09".repeat(32));
         assert_eq!(hex::encode(&bytes[..bytes.len() - 4]), expected);
         assert_eq!(decode_record::<Record>(RecordKind::ServerFiles, &bytes).unwrap(), record);
     }

@@ -123,6 +123,9 @@ fn welcome(directory: &ServerDirectory, path: &Path, directories: &[PathBuf], sh
 
 /// What the directories of a single node survive.
 fn protection(directories: &[PathBuf]) -> &'static str {
+    if directories.iter().any(|directory| !directory.join("ready.json").exists()) {
+        return "Notice: not all directories are in use; see `meridian disk list` and `meridian status`.\n";
+    }
     let drives: Vec<Drives> = directories.iter().map(|directory| local_disk().drives(directory)).collect();
     let domains = Drives::domains(&drives.iter().collect::<Vec<_>>());
     match domains.len() {

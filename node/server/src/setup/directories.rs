@@ -73,8 +73,16 @@ impl Seen {
     fn is_new(&self, record: &Record) -> bool {
         match (&self.content, record.mounts.get(self.path.to_string_lossy().as_ref())) {
             (Content::Empty | Content::Missing, None) => true,
-            // Without its disk, a mount point belongs to a file system that is mounted higher up.
-            (Content::Empty, Some(mount)) => mount_of(&self.path).is_ok_and(|now| now.starts_with(mount)),
+            // Without its disk, a mount point belongs to a file system that is mounted higher up. A container sees
+            // only that its volume lies deeper in a file system than before.
+            (Content::Empty, Some(before)) => mount_of(&self.path)
+                .is_ok_and(|now| Path::new(&now.point).starts_with(&before.point) && now.depth <= before.depth),
+            // A new drive does not have the subdirectory yet.
+            (Content::Missing, Some(before)) => {
+                let point = Path::new(&before.point);
+                let is_mounted = mount_of(point).is_ok_and(|now| now.point == before.point && now.depth < before.depth);
+                is_mounted && Self::of(point).content == Content::Empty
+            }
             _ => false,
         }
     }

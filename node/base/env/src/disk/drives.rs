@@ -70,13 +70,21 @@ impl Drives {
     }
 }
 
+/// How many directories a canonical path is below the root of its file system. In a container, that includes the path
+/// of a volume on the host.
+pub fn depth_in_file_system(path: &Path) -> Option<usize> {
+    Some(Mount::of(&std::fs::read_to_string("/proc/self/mountinfo").ok()?, path)?.depth)
+}
+
 /// `number` is the `MAJOR:MINOR` of the file system of `path`.
 fn drive_names(sysfs: &Path, mounts: &str, path: &Path, number: &str) -> Vec<String> {
     let mut names = drives_below(&sysfs.join("dev/block").join(number), LAYERS_MAX);
     // Each subvolume of btrfs and each dataset of ZFS has a number of its own, which is that of no block device.
     match Mount::of(mounts, path).filter(|_| names.is_empty()) {
-        Some(Mount { kind: "zfs", source }) => names.extend(source.split('/').next().map(|pool| format!("zfs:{pool}"))),
-        Some(Mount { kind: "btrfs", source }) => {
+        Some(Mount { kind: "zfs", source, .. }) => {
+            names.extend(source.split('/').next().map(|pool| format!("zfs:{pool}")))
+        }
+        Some(Mount { kind: "btrfs", source, .. }) => {
             names.extend(btrfs_devices(sysfs, source).iter().flat_map(|device| drives_below(device, LAYERS_MAX)));
         }
         _ => {}
@@ -114,6 +122,8 @@ fn entries(directory: &Path) -> Vec<PathBuf> {
 struct Mount<'m> {
     kind: &'m str,
     source: &'m str,
+    /// How many directories the path is below the root of the file system.
+    depth: usize,
 }
 
 impl<'m> Mount<'m> {
@@ -122,8 +132,9 @@ impl<'m> Mount<'m> {
         let above = mounts.lines().filter_map(|line| {
             let point = line.split(' ').nth(4)?.replace("\\040", " ");
             let mut fields = line.split_once(" - ")?.1.split(' ');
-            let mount = Self { kind: fields.next()?, source: fields.next()? };
-            path.starts_with(&point).then_some((point.len(), mount))
+            let root = Path::new(line.split(' ').nth(3)?).components().skip(1);
+            let depth = root.chain(path.strip_prefix(&point).ok()?.components()).count();
+            Some((point.len(), Self { kind: fields.next()?, source: fields.next()?, depth }))
         });
         above.max_by_key(|(length, _)| *length).map(|(_, mount)| mount)
     }
@@ -135,6 +146,13 @@ mod tests {
 
     fn drives(ids: &str) -> Drives {
         ids.split_whitespace().map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn a_bind_mount_of_an_empty_mount_point_is_deeper_than_one_of_its_drive() {
+        let mounts = "1 0 8:17 / /data1 rw - ext4 /dev/sdb1 rw\n2 0 8:1 /mnt/disk2 /data2 rw - ext4 /dev/sda1 rw";
+        let depths = ["/data1", "/data1/store", "/data2"].map(|path| Mount::of(mounts, Path::new(path)).unwrap().depth);
+        assert_eq!(depths, [0, 1, 2]);
     }
 
     #[test]

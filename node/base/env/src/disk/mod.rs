@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use rustix::io::Errno;
 
-pub use drives::Drives;
+pub use drives::{Drives, depth_in_file_system};
 pub use fault::{Fault, FaultFileSystem};
 pub use on_demand::OnDemandFileSystem;
 pub use real::RealFileSystem;
