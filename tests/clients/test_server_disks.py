@@ -22,10 +22,13 @@ class Drives(Server):
     def __init__(self, home, port):
         super().__init__(home, port, "d1")
         self.given, self.written = ["d{1...3}"], {}
+        self.mount = None  # the arguments of a `mount` that only the server sees
 
     def words(self, *options):
         directories = [self.home / name for name in self.given]
-        return [PROGRAM, "server", *directories, "--address", f"127.0.0.1:{self.port}", "--partitions", "2", *options]
+        words = [PROGRAM, "server", *directories, "--address", f"127.0.0.1:{self.port}", "--partitions", "2", *options]
+        script = f'cd "$0" && mount {self.mount} && exec "$@"'
+        return ["unshare", "--map-root-user", "--mount", "sh", "-c", script, self.home, *words] if self.mount else words
 
     def started(self, *given):
         self.given = list(given) or self.given
@@ -194,3 +197,51 @@ def test_a_copy_of_a_store_leaves_the_original_alone(drives):
     (drives.home / "d1").rename(drives.home / "away")
     with drives.started("copy1", "d2"):
         assert drives.has_all()
+
+
+@pytest.mark.parametrize("is_left_out", [False, True])
+def test_the_first_directory_is_removed_with_its_metadata_and_its_keys(drives, is_left_out):
+    def is_removed():
+        drives.directory = drives.home / "d2"
+        return drives.cli("disk", "remove", "dc-a-1", drives.home / "d1")[0] == 0
+
+    with drives.started():
+        drives.write()
+        drives.await_green()
+    with drives.started("d{2...3}" if is_left_out else "d{1...3}"):
+        eventually(is_removed, 90)
+        eventually(lambda: not any(path.is_file() for path in (drives.home / "d1").rglob("*")), 60)
+        eventually(lambda: drives.with_copy() == ["d2", "d3"] and drives.has_all(), 60)
+        drives.await_green()
+    shutil.rmtree(drives.home / "d3")
+    with drives.started("d1", "d2"):
+        assert drives.has_all()
+        assert not (drives.home / "d1/ready.json").exists()
+
+
+def test_a_container_leaves_the_mount_point_of_a_missing_drive_alone(drives):
+    for name in ["d2", "drive", "system/mnt/drive"]:
+        (drives.home / name).mkdir(parents=True)
+    drives.mount = "--bind drive d2"
+    with drives.started("d1", "d2"):
+        drives.write()
+    drives.mount = "--bind system/mnt/drive d2"
+    with drives.started() as printed:
+        assert "not all directories are in use" in printed
+        eventually(lambda: "disk-failed" in drives.checks())
+        assert drives.has_all()
+    assert not list((drives.home / "system/mnt/drive").iterdir())
+    drives.mount = "--bind drive d2"
+    with drives.started():
+        drives.await_green()
+
+
+def test_a_new_drive_gets_the_subdirectory_of_the_lost_one(drives):
+    (drives.home / "d2").mkdir()
+    drives.mount = "-t tmpfs -o size=3g drive d2"
+    for _ in range(2):
+        with drives.started("d1", "d2/store") as printed:
+            assert "on two drives" in printed
+            drives.write()
+            drives.await_green()
+            assert drives.has_all()

@@ -20,6 +20,8 @@ mod server_files;
 pub mod setup;
 pub mod version;
 
+pub use server_files::HOME as SERVER_HOME;
+
 /// A mistake that the operator must correct, such as an invalid option. The command line reports it with exit code 2.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]

@@ -39,8 +39,10 @@ const FOLDER: &str = "metadata";
 pub(crate) struct MetadataCopies {
     /// The data directory of the configuration. Its volumes stay there, whichever copy the node runs on.
     pub configured: PathBuf,
+    /// It keeps its copy when it is drained or removed as a data disk.
+    keeps_configured: bool,
     /// The copy that the node runs on.
-    first: PathBuf,
+    pub first: PathBuf,
     ledger: Arc<Ledger>,
     mirrors: Arc<Mirrors>,
     seconds: Mutex<Vec<Second>>,
@@ -218,6 +220,7 @@ impl MetadataCopies {
         config.mirrors = Arc::default();
         let found = Self {
             configured: std::mem::replace(&mut config.data, first.directory.clone()),
+            keeps_configured: !config.server.as_ref().is_some_and(|server| server.can_leave_first),
             first: first.directory.clone(),
             ledger: Arc::new(Ledger::new(owner(config), hints, state)),
             mirrors: Arc::clone(&config.mirrors),

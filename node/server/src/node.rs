@@ -149,7 +149,7 @@ impl RunningNode {
         second_copy::start(serving, node, &storage, &consensus, store_memory, recovery.clone()).await;
         if let Some(server) = config.server.clone() {
             let disks = Arc::clone(&maintenance.disks);
-            server_disks::start(serving, server, &storage.volumes, &copies.configured, disks, recovery.clone()).await;
+            server_disks::start(serving, server, &storage.volumes, &copies, disks, recovery.clone()).await;
         }
         serving.spawn(consensus.map_changes(Arc::clone(&identity), replication.clone()));
         let introducer = consensus.introducer.clone();

@@ -22,7 +22,7 @@ use crate::config::{BOOTSTRAP_MARK, NodeConfig, NodeFile};
 use crate::private_files::{create_directory, remove_durably, write_atomically};
 
 /// The node's directory within the cluster directory.
-pub(crate) const HOME: &str = "dc-a/dc-a-1";
+pub const HOME: &str = "dc-a/dc-a-1";
 pub(crate) const READY: &str = "ready.json";
 const RECORD: &str = "server.files";
 /// The folders whose files are kept, without their subfolders.

@@ -24,7 +24,7 @@ pub async fn disk(connection: &ConnectionArgs, command: DiskCommand) -> Result<E
     let dry_run = matches!(command, DiskCommand::Remove { dry_run: true, .. });
     let of =
         |DiskName { node, path }, action| DiskRequest { node, path, action, disk_type: None, device: None, dry_run };
-    let (request, outcome) = match command {
+    let (mut request, outcome) = match command {
         DiskCommand::List => return list(connection).await,
         DiskCommand::Add { disk, disk_type, device } => {
             (DiskRequest { disk_type, device, ..of(disk, DiskAction::Add) }, "is added, and now takes new data")
@@ -36,6 +36,14 @@ pub async fn disk(connection: &ConnectionArgs, command: DiskCommand) -> Result<E
         DiskCommand::Remove { disk, .. } => (of(disk, DiskAction::ForceLost), "is given up"),
     };
     let client = connection.client_beside(&request.node)?;
+    if request.action != DiskAction::Add
+        && let Some(data) = data_directory_in(&client, &request).await
+    {
+        request.path = data;
+    }
+    if request.action == DiskAction::Remove && Path::new(&request.path).ends_with(format!("{}/data", request.node)) {
+        remark("the node keeps its metadata in this directory, unless `meridian server` was given several".to_owned());
+    }
     if dry_run {
         let node = client.change_disk(&request).await?;
         let moved = find(&node, &request).filter(|_| request.action == DiskAction::Remove);
@@ -59,6 +67,16 @@ pub async fn disk(connection: &ConnectionArgs, command: DiskCommand) -> Result<E
     }
     let cost = cost(&[], &node.no_longer_survives);
     show(connection, &node, || format!("{} on {} {outcome}{cost}", request.path, request.node))
+}
+
+/// The first directory of `meridian server` is listed as the data directory that it contains.
+async fn data_directory_in(client: &AdminClient, request: &DiskRequest) -> Option<String> {
+    let home = Path::new(&request.path).join(meridian_server::SERVER_HOME);
+    if !home.ends_with(&request.node) {
+        return None;
+    }
+    let node = client.disks().await.ok()?.nodes.into_iter().find(|node| node.node == request.node)?;
+    node.disks.into_iter().map(|disk| disk.path).find(|path| Path::new(path) == home.join("data"))
 }
 
 fn remark_on_added(node: &NodeDisks, added: &DiskInfo) {

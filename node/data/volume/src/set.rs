@@ -29,7 +29,7 @@ pub(crate) mod unknown_needles;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -75,6 +75,8 @@ pub struct VolumeSet {
     /// A volume that is about to be created, and the disk that it is for.
     wanted_disk: Mutex<Option<(VolumeId, DiskId)>>,
     replacements: AtomicU64,
+    /// See `DataDisks::let_metadata_leave`.
+    can_metadata_leave: AtomicBool,
     twins: twins::TwinSettings,
     /// The type of disks of each storage class that names one.
     disk_types: Mutex<BTreeMap<Option<ClassId>, String>>,
@@ -152,6 +154,7 @@ impl VolumeSet {
             wanted_disk: Mutex::default(),
             disk_types: Mutex::default(),
             replacements: AtomicU64::default(),
+            can_metadata_leave: AtomicBool::default(),
             twins: twins::TwinSettings::default(),
             clock,
             size_max: options.size_max.min(VOLUME_SIZE_MAX),

@@ -23,6 +23,9 @@ pub struct ServerDisks {
     pub first: PathBuf,
     /// Those that the node has to use as disks, besides a data directory that works.
     pub disks: Vec<ServerDisk>,
+    /// `first` is one drive among others, so the metadata leaves it with its objects. If it is the only directory that
+    /// was given, it keeps the metadata, like the data directory of any node.
+    pub can_leave_first: bool,
 }
 
 #[derive(Debug, Clone)]

@@ -96,11 +96,13 @@ impl Keeper {
             return Ok(Progress::Settled);
         }
         let seen = self.volumes.data_disks().probed_disks();
-        if !is_wanted && !is_stored {
+        let stays = || self.copies.keeps_configured || !self.is_first_left(&self.volumes.data_disks().disks());
+        if !is_wanted && !is_stored && stays() {
             *self.copies.report.lock() = Report { disks: seen, problem: None };
             return Ok(Progress::Settled);
         }
         let disks = self.volumes.data_disks().disks();
+        let must_move = self.is_first_left(&disks);
         let mut places = self.places(&disks);
         self.drop_lost_copies(&places)?;
         self.look_into(&disks, &places)?;
@@ -108,12 +110,19 @@ impl Keeper {
         for place in &mut places {
             place.fitness.has_copy = seconds.iter().any(|second| second.directory == place.directory);
         }
-        let is_left = |disk: &DiskStatus| disk.drain.is_some() && disk.path.join(FOLDER) == self.copies.first;
-        let must_move = disks.iter().any(is_left);
         let progress = self.approach(places.iter().filter(|_| is_wanted || must_move), must_move)?;
         let problem = self.problem(&places, is_wanted);
         *self.copies.report.lock() = Report { disks: seen, problem };
         Ok(progress)
+    }
+
+    /// Whether the disk of the first copy is drained or removed.
+    fn is_first_left(&self, disks: &[DiskStatus]) -> bool {
+        let MetadataCopies { first, configured, keeps_configured, .. } = &*self.copies;
+        if first == configured {
+            return !keeps_configured && disks.iter().all(|disk| disk.path != *first || disk.drain.is_some());
+        }
+        disks.iter().any(|disk| disk.drain.is_some() && disk.path.join(FOLDER) == *first)
     }
 
     fn first_failure(&self, is_stored: bool) -> Option<String> {
@@ -128,7 +137,7 @@ impl Keeper {
         let fitness = |drives: &Drives, free_bytes: Option<u64>, is_data_directory: bool, is_draining: bool| Fitness {
             is_apart: !drives.shares_with(&self.drives),
             // A data directory is drained to keep objects off it.
-            stays: is_data_directory || !is_draining,
+            stays: (is_data_directory && self.copies.keeps_configured) || !is_draining,
             is_data_directory,
             has_copy: false,
             free_bytes: free_bytes.unwrap_or(u64::MAX),
@@ -143,7 +152,10 @@ impl Keeper {
             });
         }
         let is_unlisted = *configured != self.copies.first && disks.iter().all(|disk| disk.path != *configured);
-        if is_unlisted && ledger::read_list(configured, &self.copies.ledger.owner).is_some() {
+        if is_unlisted
+            && self.copies.keeps_configured
+            && ledger::read_list(configured, &self.copies.ledger.owner).is_some()
+        {
             let fitness = fitness(&local_disk().drives(configured), local_disk().free_bytes(configured), true, false);
             places.push(Place { directory: configured.clone(), disk: None, fitness });
         }

@@ -16,7 +16,9 @@ use meridian_workers::{Next, WorkError, Worker, Workers};
 
 use crate::UsageError;
 use crate::config::ServerDisks;
+use crate::metadata_copies::MetadataCopies;
 use crate::node::recovery::Signal;
+use crate::private_files::create_directory;
 use crate::server_files::{READY, erase, exchange, record_of};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -25,6 +27,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// directory. Blocks.
 pub(super) fn take(server: &ServerDisks, data: &Path, volumes: &VolumeSet) -> Result<()> {
     let disks = volumes.data_disks();
+    if server.can_leave_first {
+        disks.let_metadata_leave();
+    }
     for given in &server.disks {
         let path = if given.is_data_directory { data } else { given.path.as_path() };
         let listed = disks.disks().into_iter().find(|disk| disk.path == path);
@@ -53,6 +58,8 @@ struct Configuration {
     volumes: Arc<VolumeSet>,
     /// The configured data directory.
     data: PathBuf,
+    /// The node runs on a copy of the metadata on another disk.
+    has_left_data: bool,
     disks: Arc<Disks>,
     restart: Signal,
     /// The added disks that have got the files.
@@ -64,12 +71,14 @@ pub(super) async fn start(
     workers: &Workers,
     server: ServerDisks,
     volumes: &Arc<VolumeSet>,
-    data: &Path,
+    copies: &MetadataCopies,
     disks: Arc<Disks>,
     restart: Signal,
 ) {
     let volumes = Arc::clone(volumes);
-    let mut worker = Configuration { server, volumes, data: data.to_owned(), disks, restart, holders: BTreeSet::new() };
+    let data = copies.configured.clone();
+    let has_left_data = copies.first != data;
+    let mut worker = Configuration { server, volumes, data, has_left_data, disks, restart, holders: BTreeSet::new() };
     // The worker reports an error when it meets it again.
     let _ = worker.step().await;
     workers.spawn(worker);
@@ -85,6 +94,9 @@ impl Configuration {
         for removed in holders.extract_if(.., |path| listed.iter().all(|disk| disk.path != *path)) {
             // It may have failed, or be unmounted by now.
             let _ = erase(&removed);
+        }
+        if self.server.can_leave_first && self.has_left_data && listed.iter().all(|disk| disk.path != self.data) {
+            self.erase_first()?;
         }
         let mut directories = BTreeSet::new();
         for disk in listed.iter().filter(|disk| disk.failure.is_none() && data_disks.probe_disk(disk.id).is_ok()) {
@@ -104,6 +116,21 @@ impl Configuration {
             exchange(&directories.into_iter().collect::<Vec<_>>(), first)?;
         }
         Ok(holders)
+    }
+
+    /// Takes the metadata and the secrets from the first directory after its removal. One that was given up with its
+    /// volumes stays as it is.
+    fn erase_first(&self) -> Result<()> {
+        let first = &self.server.first;
+        if !first.join(READY).exists() || !matches!(self.data.join("volumes/disk.identity").try_exists(), Ok(false)) {
+            return Ok(());
+        }
+        // Other removed disks keep this folder too. Without it, the next start would take the directory for a new one.
+        create_directory(&first.join("volumes"))?;
+        if self.data.exists() {
+            std::fs::remove_dir_all(&self.data)?;
+        }
+        erase(first)
     }
 
     async fn give_up_replaced(&self) {

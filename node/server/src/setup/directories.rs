@@ -98,7 +98,7 @@ impl ServerDirectory {
         let records = all.iter().map(|seen| &seen.path).chain(further).filter_map(|path| record_of(path));
         let record = records.max_by_key(|record| record.revision);
         if let ([only], None) = (given, &record) {
-            return Self::open_root(only, &all[0].path, Vec::new(), options);
+            return Self::open_root(only, &all[0].path, Vec::new(), false, options);
         }
         let record = record.unwrap_or_default();
         let given_count = all.len();
@@ -117,7 +117,8 @@ impl ServerDirectory {
             }
         }
         let first = check(&all, &record)?;
-        let is_new = |seen: &Seen| seen.is_new(&record);
+        let new: Vec<&Path> = all.iter().filter(|seen| seen.is_new(&record)).map(|seen| seen.path.as_path()).collect();
+        let is_new = |seen: &Seen| new.contains(&seen.path.as_path());
         for seen in &all {
             match &seen.content {
                 _ if is_new(seen) => create_directory(&seen.path)?,
@@ -147,17 +148,23 @@ impl ServerDirectory {
             path: seen.path.clone(),
             is_data_directory: seen.path == first && !seen.has_volumes,
         });
-        Self::open_root(root, &first, disks.collect(), options)
+        Self::open_root(root, &first, disks.collect(), given_count > 1 || all[0].path != first, options)
     }
 
     /// Reads the configuration in `root`.
-    fn open_root(root: &Path, first: &Path, disks: Vec<ServerDisk>, options: &ServerOptions) -> Result<Self> {
+    fn open_root(
+        root: &Path,
+        first: &Path,
+        disks: Vec<ServerDisk>,
+        can_leave_first: bool,
+        options: &ServerOptions,
+    ) -> Result<Self> {
         let mut opened = Self::open(root, options)?;
         let absolute: PathBuf = std::path::absolute(root)?.components().collect();
         if let Some(data) = opened.config.data.strip_prefix(root).ok().filter(|_| absolute != first) {
             opened.config.data = first.join(data);
         }
-        opened.config.server = Some(ServerDisks { root: absolute, first: first.to_owned(), disks });
+        opened.config.server = Some(ServerDisks { root: absolute, first: first.to_owned(), disks, can_leave_first });
         Ok(opened)
     }
 }

@@ -598,6 +598,11 @@ impl DataDisks<'_> {
         outcome
     }
 
+    /// Makes `remove_disk` refuse the data directory too, as long as the node runs on the metadata in it.
+    pub fn let_metadata_leave(&self) {
+        self.set.can_metadata_leave.store(true, Ordering::Relaxed);
+    }
+
     /// Removes a drained disk from the list or, with `is_lost`, a failed one with whatever it holds. Durable on return.
     ///
     /// # Errors
@@ -605,9 +610,12 @@ impl DataDisks<'_> {
     pub fn remove_disk(&self, id: DiskId, is_lost: bool) -> Result<(), VolumeError> {
         let (_command, table) = (self.set.commanding.lock(), self.table());
         let (record, disk) = table.get(id)?;
-        if record.path.as_deref().is_some_and(|path| self.set.setup.metadata().parent() == Some(path))
-            && self.set.setup.metadata() != self.set.setup.data()
-        {
+        let has_metadata = match (&record.path, self.set.setup.metadata() == self.set.setup.data()) {
+            (Some(path), false) => self.set.setup.metadata().parent() == Some(path),
+            (None, true) => !is_lost && self.set.can_metadata_leave.load(Ordering::Relaxed),
+            _ => false,
+        };
+        if has_metadata {
             return Err(refused(
                 "the node runs on the metadata on this disk; when it is drained, the node restarts from another copy, \
                  and you can repeat this command",
