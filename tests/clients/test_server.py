@@ -155,3 +155,12 @@ def test_a_script_for_the_container_of_minio_works(server, tmp_path):
         finally:
             run.kill()
     assert done.stdout.endswith(b"served\n"), done
+
+
+def test_a_ready_file_from_before_a_rotation_gets_the_keys_in_use(server):
+    with server.running(**MINIO):
+        before = (server.directory / "ready.json").read_text()
+        assert server.cli("secrets", "rotate", "admin", "--overlap", "0s")[0] == 0
+    (server.directory / "ready.json").write_text(before)
+    with server.running():
+        assert server.cli("bucket", "list")[0] == 0

@@ -17,7 +17,7 @@ pub mod client_tls;
 mod directories;
 pub mod new_datacenter;
 pub mod new_node;
-mod returning;
+pub mod returning;
 pub mod single_node;
 pub mod sites;
 

@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use anyhow::Result;
 use meridian_env::{Drives, local_disk};
+use meridian_server::setup::returning::renew_ready_keys;
 use meridian_server::setup::single_node::{ServerDirectory, ServerOptions, ServerTls};
 
 use super::Notice;
@@ -41,6 +42,9 @@ pub async fn server(args: &ServerArgs, connection: &ConnectionArgs) -> Result<Ex
     // Generated keys are printed once, because the output often goes to a log.
     let shows_keys = directory.is_new && options.keys.is_none();
     let greet = || {
+        if let Err(error) = renew_ready_keys(root, &directory.config) {
+            tracing::warn!(%error, "ready.json may have keys that a rotation has replaced");
+        }
         let printed = match connection.json {
             true => say_json(&directory.ready.datacenters[0].nodes[0]),
             false => say(format!(

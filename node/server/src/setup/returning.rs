@@ -11,9 +11,10 @@ use anyhow::{Context, Result, bail};
 use meridian_control::{DatacenterMap, MapNode};
 
 use crate::UsageError;
-use crate::config::{BOOTSTRAP_MARK, MemberSection, NodeFile, Secrets};
+use crate::config::{BOOTSTRAP_MARK, MemberSection, NodeConfig, NodeFile, Secrets};
 use crate::introduction::Introduction;
 use crate::private_files::{create_directory, write_atomically};
+use crate::secrets::admin_key_in_files;
 use crate::secrets::pki::Authority;
 use crate::setup::client_tls::{CERTIFICATE, write_client_certificate};
 use crate::setup::new_node::{load_authority, write_identity};
@@ -175,6 +176,23 @@ fn member_of(node: &MapNode) -> Result<MemberSection> {
         bulk: info.bulk.parse()?,
         gossip: node.addresses.gossip.parse()?,
     })
+}
+
+/// Gives `ready.json` the administrator's keys that are in use, if it still has those of `secrets.toml`. A restored
+/// file has these, although a rotation may have revoked them.
+///
+/// # Errors
+/// A file can't be read or written.
+pub fn renew_ready_keys(directory: &Path, config: &NodeConfig) -> Result<()> {
+    let path = directory.join("ready.json");
+    let mut ready = read_ready(&path)?;
+    let (access_key, secret_key) = admin_key_in_files(config)?;
+    if ready.secret_key != config.secrets.secret_key || ready.secret_key == secret_key {
+        return Ok(());
+    }
+    ready.access_key = access_key;
+    ready.secret_key = secret_key;
+    write_atomically(&path, &serde_json::to_vec_pretty(&ready)?)
 }
 
 /// Records that the files of the node in `home` describe its cluster.
