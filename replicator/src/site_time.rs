@@ -35,8 +35,8 @@ pub struct TimeNote {
     /// The step that is on probation, and how long that still lasts. Zero without one.
     pub step_ms: u64,
     pub left_ms: u64,
-    /// The date from which on stamps have their lead. Zero without one.
-    pub lead_since: Timestamp,
+    /// The first and the last date at which stamps were ahead by more than `TOLERANCE_MS`. Zero if they never were.
+    pub shifted: (Timestamp, Timestamp),
 }
 
 /// What the nodes of a datacenter tell each other, so that they doubt and believe together.
@@ -98,7 +98,7 @@ pub struct SiteTime {
     probation_ms_max: u64,
     stamps: Line,
     lead: Option<Line>,
-    lead_since: Timestamp,
+    shifted: (Timestamp, Timestamp),
     trusted: Line,
     probation: Option<Probation>,
 }
@@ -111,7 +111,7 @@ impl SiteTime {
             probation_ms_max,
             stamps: Line::new(last, now),
             lead: None,
-            lead_since: note.lead_since,
+            shifted: note.shifted,
             trusted: Line::new(note.trusted, now),
             probation: Some(probation).filter(|it| it.step_ms > 0),
         };
@@ -146,19 +146,28 @@ impl SiteTime {
         let has_lead = self.lead.is_some() || seen.ms_since(now.shown) > LEAD_MS_MIN;
         if has_lead && seen.ms_since(self.stamps(now)) > 0 {
             self.lead = Some(Line::new(seen, now));
-            if self.lead_since == Timestamp::ZERO {
-                self.lead_since = self.trusted.at(now).min(now.date);
-            }
         }
     }
 
-    /// The lead, if a client that names `time` as a moment must mean a date, whose writes have later stamps. That is so
-    /// for the times that the stamps have skipped, and for those within one lead of now.
-    pub fn lead_ms_over(&self, time: Timestamp, now: ClockReading) -> Option<u64> {
-        let lead_ms = self.lead.map_or(0, |lead| lead.slowly_at(now).ms_since(now.shown));
-        let is_a_date = time > self.lead_since && time <= now.shown.plus_ms(LEAD_MS_MIN / 2);
-        let is_shifted = time.ms_since(self.lead_since) < lead_ms || now.shown.ms_since(time) < lead_ms;
-        (lead_ms > LEAD_MS_MIN && is_a_date && is_shifted).then_some(lead_ms)
+    /// Whether stamps have followed a date that was later corrected by more than the tolerance. A date that is behind
+    /// leaves the stamps right.
+    fn is_shifted(&self, now: ClockReading) -> bool {
+        self.stamps(now).ms_since(now.shown.max(self.trusted.at(now))) > TOLERANCE_MS
+    }
+
+    /// `shifted`, including the present.
+    fn shifted_until(&self, now: ClockReading) -> (Timestamp, Timestamp) {
+        match self.shifted {
+            dates if !self.is_shifted(now) => dates,
+            (Timestamp::ZERO, _) => (self.trusted.time.min(now.date), now.date),
+            (first, _) => (first, now.date),
+        }
+    }
+
+    /// Whether `time` names two moments: the writes of that date have later stamps.
+    pub fn is_ambiguous(&self, time: Timestamp, now: ClockReading) -> bool {
+        let (first, last) = self.shifted_until(now);
+        first < time && time <= last.plus_ms(LEAD_MS_MIN)
     }
 
     /// Takes the times of another node of this datacenter, whose clock agrees with this one.
@@ -169,6 +178,7 @@ impl SiteTime {
 
     /// Accepts small steps of the date, and begins and ends probations. Call it regularly.
     pub fn advance(&mut self, now: ClockReading) {
+        self.shifted = self.shifted_until(now);
         match self.current_probation(now) {
             Some(probation) if probation.ends_ms > now.monotonic_ms => self.probation = Some(probation),
             ended => {
@@ -178,9 +188,6 @@ impl SiteTime {
             }
         }
         self.lead = self.lead.filter(|lead| lead.slowly_at(now) > now.shown);
-        if self.lead.is_none() {
-            self.lead_since = Timestamp::ZERO;
-        }
         self.stamps = Line::new(self.stamps(now).max(self.trusted(now)), now);
     }
 
@@ -207,7 +214,7 @@ impl SiteTime {
     pub fn note(&self, now: ClockReading) -> TimeNote {
         let Probation { step_ms, ends_ms } = self.probation.unwrap_or(Probation { step_ms: 0, ends_ms: 0 });
         let left_ms = ends_ms.saturating_sub(now.monotonic_ms);
-        TimeNote { trusted: self.trusted_through(now), step_ms, left_ms, lead_since: self.lead_since }
+        TimeNote { trusted: self.trusted_through(now), step_ms, left_ms, shifted: self.shifted_until(now) }
     }
 }
 
@@ -290,15 +297,17 @@ mod tests {
     }
 
     #[test]
-    fn dates_since_a_lead_began_name_no_moment_also_after_a_restart() {
-        let wrong = reading(YEAR_MS, 0);
+    fn the_dates_of_a_lead_stay_ambiguous_when_it_has_ended() {
+        let wrong = reading(DAY_MS, 0);
         let mut time = started(wrong);
         time.follow(wrong.date, wrong);
-        let corrected = reading(HOUR_MS, 0);
-        let now = reading(DAY_MS, 0);
-        let time = restarted(&restarted(&time, wrong, corrected), corrected, now);
-        let leads = [0, HOUR_MS, DAY_MS, YEAR_MS].map(|ms| time.lead_ms_over(at(ms), now));
-        assert_eq!(leads, [None, Some(YEAR_MS - DAY_MS), Some(YEAR_MS - DAY_MS), None]);
+        let ambiguous = |time: &SiteTime, now| [0, 1, 3, 30].map(|hours| time.is_ambiguous(at(hours * HOUR_MS), now));
+        assert_eq!(ambiguous(&time, wrong), [false; 4], "the date may be right");
+        let time = restarted(&time, wrong, reading(HOUR_MS, 0));
+        let running = reading(3 * HOUR_MS, 2 * HOUR_MS);
+        assert_eq!(ambiguous(&time, running), [false, true, true, false]);
+        let later = reading(2 * DAY_MS, 0);
+        assert_eq!(ambiguous(&restarted(&time, running, later), later), [false, true, true, false]);
     }
 
     #[test]
@@ -310,6 +319,7 @@ mod tests {
         assert_eq!((time.stamps(wrong), time.trusted_through(wrong)), (at(YEAR_MS), at(YEAR_MS)));
         let right = reading(YEAR_MS + 2000, 1000);
         assert_eq!((time.stamps(right), time.trusted(right)), (right.date, right.date));
+        assert!(!time.is_ambiguous(at(DAY_MS), right));
     }
 
     #[test]

@@ -312,8 +312,9 @@ async fn writes_after_a_start_of_the_only_node_a_year_ahead(scene: Scene<'_>) ->
     scene.expect_all("dc-a", "ahead", SIZES).await?;
     pass(10).await;
     let now = jiff::Timestamp::from_millisecond(SystemClock::new().wall().unix_ms() as i64)?;
-    let restore = scene.command(None, &format!("bucket restore bucket --dry-run --to {now:.0}")).await;
+    let restore = scene.command(None, &format!("bucket restore past --dry-run --to {now:.0}")).await;
     ensure!(restore.as_ref().is_err_and(|error| error.contains("ahead of the clock")), "{restore:?}");
+    scene.run("dc-a", &format!("bucket restore past --dry-run --to modified-{now:.0}")).await?;
     let refusal = scene.command(None, "dc add dc-b --nodes 2").await.err().unwrap_or_default();
     ensure!(refusal.contains("timing.clock_ahead_until_s"), "{refusal}");
     Ok(())

@@ -118,7 +118,7 @@ impl BoundFile {
 
 fn bound_slot(counter: u64, bound: Timestamp, note: Option<TimeNote>) -> Vec<u8> {
     let mut records = vec![encode_record(RecordKind::ClockBound, &(counter, bound))];
-    let fields = note.map(|it| (it.trusted, it.step_ms, it.left_ms, it.lead_since));
+    let fields = note.map(|it| (it.trusted, it.step_ms, it.left_ms, it.shifted));
     records.extend(fields.map(|fields| encode_record(RecordKind::ClockBound, &fields)));
     slot_of(&records)
 }
@@ -143,8 +143,8 @@ fn decode_bound(slot: &[u8]) -> Result<(u64, Timestamp), String> {
 
 fn decode_note(slot: &[u8]) -> Option<TimeNote> {
     let rest = slot.get(1 + record_in(slot).ok()?.len()..)?;
-    let (trusted, step_ms, left_ms, lead_since) = decode_record(RecordKind::ClockBound, record_in(rest).ok()?).ok()?;
-    Some(TimeNote { trusted, step_ms, left_ms, lead_since })
+    let (trusted, step_ms, left_ms, shifted) = decode_record(RecordKind::ClockBound, record_in(rest).ok()?).ok()?;
+    Some(TimeNote { trusted, step_ms, left_ms, shifted })
 }
 
 fn record_in(slot: &[u8]) -> Result<&[u8], &'static str> {
@@ -189,10 +189,10 @@ mod tests {
 
     #[test]
     fn a_note_follows_its_bound_and_ends_with_it() {
-        let lead_since = Timestamp::from_raw(5);
-        let note = TimeNote { trusted: Timestamp::from_raw(200), step_ms: 3, left_ms: 2, lead_since };
+        let shifted = (Timestamp::from_raw(5), Timestamp::from_raw(6));
+        let note = TimeNote { trusted: Timestamp::from_raw(200), step_ms: 3, left_ms: 2, shifted };
         let mut slot = bound_slot(7, Timestamp::from_raw(300), Some(note));
-        assert_eq!(slot[10..18], [11, 18, 1, 0xc8, 0x01, 3, 2, 5]);
+        assert_eq!(slot[10..19], [12, 18, 1, 0xc8, 0x01, 3, 2, 5, 6]);
         slot[15] ^= 1;
         assert_eq!((decode_note(&slot), decode_bound(&slot)), (None, Ok((7, Timestamp::from_raw(300)))));
 

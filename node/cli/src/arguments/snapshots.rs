@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use meridian_env::{Clock, SystemClock};
-use meridian_history::{compact_time, parse_time};
+use meridian_history::{compact_form, compact_time, parse_time};
 
 use crate::arguments::{Limit, parse_duration};
 
@@ -52,7 +52,7 @@ pub enum SnapshotCommand {
 pub fn parse_moment(text: &str) -> Result<String, String> {
     match text.strip_suffix(" ago") {
         Some(span) => Ok(compact_time(now_unix_ms().saturating_sub(parse_span_ms(span)?))),
-        None => Ok(parse_time(text).map_or_else(|| text.to_owned(), compact_time)),
+        None => Ok(compact_form(text).unwrap_or_else(|| text.to_owned())),
     }
 }
 

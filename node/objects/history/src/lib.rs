@@ -19,7 +19,7 @@ use meridian_workers::Workers;
 pub use fork_holds::ForkJobs;
 pub use history::History;
 pub use history::forks::NewFork;
-pub use history::moments::{Past, compact_time, parse_time};
+pub use history::moments::{Past, compact_form, compact_time, parse_time};
 pub use history::schedules::ScheduleJobs;
 pub use restores::Restores;
 pub use restores::worker::RestoreJobs;

@@ -157,9 +157,9 @@ impl Rows {
         self.node.clock.latest_date().unix_ms()
     }
 
-    /// How far stamps are ahead of the date, if the writes of the date `moment` have later stamps for that reason.
-    pub fn lead_ms_over(&self, moment: Timestamp) -> Option<u64> {
-        self.node.clock.lead_ms_over(moment)
+    /// Whether stamps were far ahead of the date `moment`, so that its writes have later ones.
+    pub fn is_ambiguous(&self, moment: Timestamp) -> bool {
+        self.node.clock.is_ambiguous(moment)
     }
 
     /// # Errors

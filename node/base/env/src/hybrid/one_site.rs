@@ -156,9 +156,9 @@ impl HybridClock {
         self.shared.of_site(SiteTime::doubt).flatten()
     }
 
-    /// See `SiteTime::lead_ms_over`.
-    pub fn lead_ms_over(&self, moment: Timestamp) -> Option<u64> {
-        self.shared.of_site(|time, now| time.lead_ms_over(moment, now)).flatten()
+    /// See `SiteTime::is_ambiguous`.
+    pub fn is_ambiguous(&self, moment: Timestamp) -> bool {
+        self.shared.of_site(|time, now| time.is_ambiguous(moment, now)).unwrap_or(false)
     }
 
     /// The date, unless it is before one that was trusted already. Several datacenters take no write then.

@@ -23,6 +23,8 @@ use super::History;
 const LOGS_WAIT: Duration = Duration::from_secs(5);
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(100);
 const CACHED_BUCKETS_MAX: usize = 256;
+/// Marks a time as a modification time. That differs from the date after a clock was far ahead.
+const MODIFIED: &str = "modified-";
 
 /// A past state of a bucket that can be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -135,7 +137,7 @@ impl History {
         let found = if let Some(hold) = holds.snapshot(text) {
             Ok(Past::of(hold))
         } else if let Some(unix_ms) = parse_time(text) {
-            self.past_at(bucket, &holds, unix_ms)
+            self.past_at(bucket, &holds, unix_ms, text.starts_with(MODIFIED))
         } else {
             let hint = "see `meridian snapshot list`";
             Err(missing(format!("{text:?} is no snapshot and no time like 20261231t063700z: {hint}")))
@@ -184,7 +186,13 @@ impl History {
         Ok(Past::of(hold))
     }
 
-    fn past_at(&self, bucket: &BucketRow, holds: &BucketHolds, unix_ms: u64) -> Result<Past, ObjectError> {
+    fn past_at(
+        &self,
+        bucket: &BucketRow,
+        holds: &BucketHolds,
+        unix_ms: u64,
+        is_stamp: bool,
+    ) -> Result<Past, ObjectError> {
         if holds.windows(holds.closed).next().is_none() {
             check_has_history(bucket)?;
         }
@@ -193,13 +201,11 @@ impl History {
         }
         let since = self.history_since(bucket, holds);
         let time = Timestamp::from_raw(Timestamp::from_unix_ms(unix_ms + 1).raw().saturating_sub(1));
-        if let Some(lead_ms) = self.rows().lead_ms_over(time) {
+        if !is_stamp && self.rows().is_ambiguous(time) {
+            let date = compact_time(unix_ms);
             return Err(missing(format!(
-                "since a write with a date in the future, the times of the history are {} ahead of the clock: name a \
-                 snapshot, or a modification time that a listing shows. For {}, that is about {}",
-                meridian_types::short_duration(lead_ms),
-                compact_time(unix_ms),
-                compact_time(unix_ms + lead_ms)
+                "at {date}, modification times were ahead of the clock, because of a write with a date in the future. \
+                 Name a snapshot, or a modification time that a listing shows, in the form {MODIFIED}{date}"
             )));
         }
         if time < since {
@@ -312,10 +318,16 @@ pub fn compact_time(unix_ms: u64) -> String {
     format!("{}{:03}z", at.unwrap_or(jiff::Timestamp::MAX).strftime("%Y%m%dt%H%M%S"), unix_ms % 1000)
 }
 
-/// Parses RFC 3339, or the form of `compact_time` with or without its milliseconds. Returns milliseconds since the Unix
-/// epoch.
+/// A time as for `parse_time`, in the form that fits into a bucket name.
+pub fn compact_form(text: &str) -> Option<String> {
+    let mark = if text.starts_with(MODIFIED) { MODIFIED } else { "" };
+    Some(format!("{mark}{}", compact_time(parse_time(text)?)))
+}
+
+/// Parses RFC 3339, or the form of `compact_time` with or without its milliseconds. `modified-` may precede either.
+/// Returns milliseconds since the Unix epoch.
 pub fn parse_time(text: &str) -> Option<u64> {
-    let mut text = text.to_ascii_uppercase();
+    let mut text = text.strip_prefix(MODIFIED).unwrap_or(text).to_ascii_uppercase();
     if text.len() == "20261231T063700123Z".len() && text.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
         text.insert("20261231T063700".len(), '.');
     }
@@ -324,7 +336,7 @@ pub fn parse_time(text: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::{compact_time, parse_time};
+    use super::{compact_form, compact_time, parse_time};
 
     #[test]
     fn times_parse_in_both_forms() {
@@ -332,6 +344,7 @@ mod tests {
         assert_eq!(compact_time(unix_ms), "20240101t000101007z");
         assert_eq!(["20240101t000101007z", "2024-01-01T01:01:01.007+01:00"].map(parse_time), [Some(unix_ms); 2]);
         assert_eq!(parse_time("20240101t000101z"), Some(unix_ms - 7));
+        assert_eq!(compact_form("modified-2024-01-01T00:01:01Z").unwrap(), "modified-20240101t000101000z");
         assert_eq!(["20241301t000101z", "20240101t000101", "ééééééééé1", "monday"].map(parse_time), [None; 4]);
     }
 }

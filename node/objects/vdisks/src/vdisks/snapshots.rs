@@ -4,7 +4,7 @@
 
 use meridian_admin_api::VdiskSnapshot;
 use meridian_boxed::boxed;
-use meridian_history::{Past, compact_time, parse_time};
+use meridian_history::{Past, compact_form, parse_time};
 use meridian_index::{RESCUE_PREFIX, query};
 use meridian_object::{HoldRow, ObjectError, RefusalCode, VdiskBucket};
 use meridian_types::PartitionId;
@@ -55,12 +55,11 @@ impl Vdisks {
     /// The snapshot with this name. For a time in the window, the name is the one that `BUCKET--at-NAME` takes.
     #[boxed]
     pub async fn snapshot_or_time(&self, disk: &VdiskBucket, text: &str) -> Result<VdiskSnapshot, ObjectError> {
-        let Some(created_unix_ms) = parse_time(text) else {
+        let Some((name, created_unix_ms)) = compact_form(text).zip(parse_time(text)) else {
             let found = self.snapshots(disk).await?.into_iter().find(|snapshot| snapshot.name == text);
             return found.ok_or_else(|| no_snapshot(disk, text));
         };
         let size = self.read_time(disk, text).await?.0.size;
-        let name = compact_time(created_unix_ms);
         Ok(VdiskSnapshot { name, disk: disk.row.name.to_string(), size, created_unix_ms, unusable: None })
     }
 
