@@ -201,15 +201,12 @@ def test_a_copy_of_a_store_leaves_the_original_alone(drives):
 
 @pytest.mark.parametrize("is_left_out", [False, True])
 def test_the_first_directory_is_removed_with_its_metadata_and_its_keys(drives, is_left_out):
-    def is_removed():
-        drives.directory = drives.home / "d2"
-        return drives.cli("disk", "remove", "dc-a-1", drives.home / "d1")[0] == 0
-
     with drives.started():
         drives.write()
         drives.await_green()
     with drives.started("d{2...3}" if is_left_out else "d{1...3}"):
-        eventually(is_removed, 90)
+        drives.directory = drives.home / "d2"
+        assert "is empty and removed" in drives.cli("disk", "remove", "dc-a-1", drives.home / "d1")[1]
         eventually(lambda: not any(path.is_file() for path in (drives.home / "d1").rglob("*")), 60)
         eventually(lambda: drives.with_copy() == ["d2", "d3"] and drives.has_all(), 60)
         drives.await_green()

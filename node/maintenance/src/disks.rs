@@ -89,7 +89,7 @@ impl Disks {
             path: shown(&status.path).display().to_string(),
             state: match (&status.failure, &status.drain, status.volumes) {
                 (Some(_), ..) => DiskCondition::Failed,
-                (None, Some(_), 0) => DiskCondition::Drained,
+                (None, Some(_), 0) if !status.has_metadata => DiskCondition::Drained,
                 (None, Some(_), _) => DiskCondition::Draining,
                 (None, None, _) => DiskCondition::Active,
             },

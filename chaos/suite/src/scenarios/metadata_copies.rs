@@ -176,8 +176,7 @@ async fn metadata_returns_to_its_data_directory(scene: Scene<'_>) -> Result<()> 
     disks.give_up(&data).await?;
     disks.activate(&data).await?;
     scene.as_soon_as("the data directory has a copy", async || mark(scene, &data).is_some()).await?;
-    let removal = async || scene.command(None, &format!("disk remove dc-a-1 {first}")).await;
-    scene.eventually("C17", "", removal).await?;
+    scene.command(None, &format!("disk remove dc-a-1 {first}")).await.map_err(anyhow::Error::msg)?;
     set_unplugged(scene, &first, true);
     scene.restart("dc-a").await?;
     scene.expect_all("dc-a", "key", layouts::SIZES).await

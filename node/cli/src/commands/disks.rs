@@ -19,6 +19,8 @@ use crate::output::{remark, say, say_json, show, table};
 
 const POLL: Duration = Duration::from_secs(1);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// A node restarts when the disk with its metadata is drained.
+const RESTART_MAX: Duration = Duration::from_secs(60);
 
 pub async fn disk(connection: &ConnectionArgs, command: DiskCommand) -> Result<ExitCode> {
     let dry_run = matches!(command, DiskCommand::Remove { dry_run: true, .. });
@@ -101,6 +103,7 @@ async fn drain(client: &AdminClient, request: &DiskRequest) -> Result<()> {
     let begin = DiskRequest { action: DiskAction::Drain, ..request.clone() };
     let mut node = client.change_disk(&begin).await?;
     let (began, mut printed) = (Instant::now(), Instant::now());
+    let mut responded = began;
     let total = find(&node, request).map_or(0, |disk| disk.occupied_bytes);
     while let Some(disk) = find(&node, request).filter(|disk| disk.state == DiskCondition::Draining) {
         if printed.elapsed() >= PROGRESS_INTERVAL {
@@ -112,10 +115,15 @@ async fn drain(client: &AdminClient, request: &DiskRequest) -> Result<()> {
             remark(format!("{} volumes ({}) are left{outlook}", disk.volumes, short_bytes(left)));
         }
         tokio::time::sleep(POLL).await;
-        let listing = client.disks().await?;
-        match listing.nodes.into_iter().find(|node| node.node == request.node) {
-            Some(current) => node = current,
-            None => bail!("{} does not respond; it goes on draining when it runs; repeat this command", request.node),
+        let nodes = match client.disks().await {
+            Err(error) if error.is_transient() => Vec::new(),
+            listing => listing?.nodes,
+        };
+        if let Some(current) = nodes.into_iter().find(|node| node.node == request.node) {
+            node = current;
+            responded = Instant::now();
+        } else if responded.elapsed() > RESTART_MAX {
+            bail!("{} does not respond; it goes on draining when it runs; repeat this command", request.node);
         }
     }
     Ok(())

@@ -74,6 +74,8 @@ pub struct DiskStatus {
     pub drain: Option<String>,
     /// Why it is out of use, if it is.
     pub failure: Option<String>,
+    /// The node runs on the metadata on it, which moves away in a drain.
+    pub has_metadata: bool,
     /// Replicas, mirrors and segments.
     pub volumes: u64,
     pub occupied_bytes: u64,
@@ -249,6 +251,7 @@ impl DataDisks<'_> {
                 drives: working.map(|disk| disk.drives().clone()).unwrap_or_default(),
                 drain,
                 failure: disk.failure(),
+                has_metadata: self.has_metadata(record),
                 volumes,
                 occupied_bytes,
                 free_bytes: working.and_then(|disk| disk.device.free_bytes(&disk.directory)),
@@ -603,6 +606,14 @@ impl DataDisks<'_> {
         self.set.can_metadata_leave.store(true, Ordering::Relaxed);
     }
 
+    fn has_metadata(&self, record: &DiskRecord) -> bool {
+        match (&record.path, self.set.setup.metadata() == self.set.setup.data()) {
+            (Some(path), false) => self.set.setup.metadata().parent() == Some(path),
+            (None, true) => self.set.can_metadata_leave.load(Ordering::Relaxed),
+            _ => false,
+        }
+    }
+
     /// Removes a drained disk from the list or, with `is_lost`, a failed one with whatever it holds. Durable on return.
     ///
     /// # Errors
@@ -610,16 +621,8 @@ impl DataDisks<'_> {
     pub fn remove_disk(&self, id: DiskId, is_lost: bool) -> Result<(), VolumeError> {
         let (_command, table) = (self.set.commanding.lock(), self.table());
         let (record, disk) = table.get(id)?;
-        let has_metadata = match (&record.path, self.set.setup.metadata() == self.set.setup.data()) {
-            (Some(path), false) => self.set.setup.metadata().parent() == Some(path),
-            (None, true) => !is_lost && self.set.can_metadata_leave.load(Ordering::Relaxed),
-            _ => false,
-        };
-        if has_metadata {
-            return Err(refused(
-                "the node runs on the metadata on this disk; when it is drained, the node restarts from another copy, \
-                 and you can repeat this command",
-            ));
+        if self.has_metadata(record) && !(is_lost && record.path.is_none()) {
+            return Err(refused("the node runs on the metadata on this disk; drain it first"));
         }
         let busy = || refused("a file is being created or removed; try again");
         let _creating = disk.works().then(|| self.set.creating.lock_all().ok_or_else(busy)).transpose()?;
