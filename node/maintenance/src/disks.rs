@@ -18,7 +18,7 @@ use meridian_admin_api::{
     DiskAction, DiskCondition, DiskInfo, DiskListing, DiskRequest, InheritedFiles, NodeDisks, SmartReport,
 };
 use meridian_replication::{Datacenters, Local, Peers, Replication, Sibling, in_words, reason_of};
-use meridian_types::DiskId;
+use meridian_types::{DiskId, VolumeId};
 use meridian_volume::{DRAINED_BY_OPERATOR, DiskStatus, InheritedState, SegmentName, VolumeSet};
 use meridian_wire::call;
 use meridian_wire::replication::DisksRequest;
@@ -102,7 +102,7 @@ impl Disks {
             drives: status.drives.ids(),
             smart: self.smart.lock().get(&status.id).cloned(),
         };
-        let missing = self.volumes.data_disks().has_failed_disk().then(|| self.missing_volumes());
+        let missing = self.volumes.data_disks().has_failed_disk().then(|| self.missing_volumes().len());
         let (disks, problem) =
             (self.volumes.data_disks().disks().into_iter().map(info).collect(), self.problem.lock().clone());
         let missing_volumes = missing.unwrap_or(0) as u64;
@@ -132,7 +132,7 @@ impl Disks {
     }
 
     /// The volumes that a failed disk may still be needed for. A lost segment may be assigned to any node by now.
-    fn missing_volumes(&self) -> usize {
+    fn missing_volumes(&self) -> Vec<VolumeId> {
         let (node, mut missing) = (self.local.node(), self.peers.incomplete_files(self.local.node()));
         for (placed, _) in self.local.control.all_layouts().values().flat_map(|record| record.coded()) {
             let (volume, layout) = (placed.layout.volume, placed.layout.id);
@@ -143,7 +143,7 @@ impl Disks {
         }
         missing.sort_unstable();
         missing.dedup();
-        missing.len()
+        missing
     }
 
     /// The disks of all nodes, by name.

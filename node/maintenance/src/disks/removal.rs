@@ -56,8 +56,9 @@ impl Disks {
         let closed = meridian_env::spawn_blocking(move || volumes.data_disks().close_failed_disks()).await;
         closed.map_err(in_words)?.map_err(in_words)?;
         let mut losses = Vec::new();
-        if let missing @ 1.. = self.missing_volumes() {
-            losses.push(format!("{missing} volumes that are not rebuilt yet"));
+        let missing = self.missing_volumes();
+        if let Some(first) = missing.first() {
+            losses.push(format!("{} volumes that are not rebuilt yet, such as {first}", missing.len()));
         }
         if self.peers.sources().all().iter().any(|source| source.is_silent()) {
             losses.push("the mirrors of a datacenter that is unreachable".to_owned());
