@@ -34,6 +34,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(twins_become_segments_and_return, auto(1).with("limits", "coded_kib_min", 1)),
         scenario!(twins_of_inherited_mirrors, auto(2)),
         scenario!(named_code_has_no_twins, shape(1, 1)),
+        scenario!(lone_heir_that_had_a_sibling_loses_a_disk, shape(3, 1).auto()),
     ]
 }
 
@@ -283,4 +284,26 @@ async fn named_code_has_no_twins(scene: Scene<'_>) -> Result<()> {
     ensure!(has_copies(scene, "dc-a", SIZES, 1), "the code 000 has two copies");
     scene.run("dc-a", "class set STANDARD --replication auto").await?;
     await_copies(scene, "dc-a", SIZES, 2).await
+}
+
+/// The registry of dc-c assigns the mirrors of dc-b to its node, so the failed disk is needed until they are back.
+async fn lone_heir_that_had_a_sibling_loses_a_disk(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.put_all("dc-b", "key", SIZES).await?;
+    scene.run("dc-c", "node add dc-c-2").await?;
+    scene.adopt_new_nodes()?;
+    scene.settle().await?;
+    scene.run("dc-c-2", "node remove dc-c-1").await?;
+    scene.retire(&scene.at("dc-c-1")).await?;
+    scene.run("dc-a", "dc remove dc-b").await?;
+    scene.retire(&scene.at("dc-b")).await?;
+    let node = scene.node("dc-c");
+    let disks = DataDisks(&scene, &node);
+    let lost = disks.replace_all().await?;
+    disks.add().await?;
+    disks.unplug(&lost).await?;
+    disks.give_up(&lost).await?;
+    scene.settle().await?;
+    scene.kill("dc-a").await?;
+    scene.expect_all("dc-c", "key", SIZES).await.map(|()| scene.start("dc-a"))
 }

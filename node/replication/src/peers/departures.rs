@@ -134,11 +134,10 @@ impl Peers {
         all.filter(|id| self.local.state_of(*id) == DatacenterState::Leaving).collect()
     }
 
-    /// Whether this node has to mirror a volume of a forgotten datacenter.
+    /// Whether this node has to mirror a volume of a forgotten datacenter. A single node records no new assignments,
+    /// but keeps those from when it had siblings.
     pub(crate) fn is_adopted_here(&self, volume: VolumeId) -> bool {
-        match self.siblings.is_empty() {
-            true => self.departures.given.lock().contains(&volume),
-            false => self.local.control.mirroring().mirror_node(volume) == Some(self.local.node()),
-        }
+        self.local.control.mirroring().mirror_node(volume) == Some(self.local.node())
+            || (self.siblings.is_empty() && self.departures.given.lock().contains(&volume))
     }
 }
