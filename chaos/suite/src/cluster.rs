@@ -600,13 +600,13 @@ impl Cluster {
         })
     }
 
-    /// Adds a disk to a node that has only one left, because another drains after an error of a write.
+    /// Adds a disk to a node that has only one left, because another was drained after an error of a write.
     async fn replace_worn_disk(&self, node: &Node) {
         let listing = self.command_json(node, "disk list").await;
         let own = listing["nodes"].as_array().into_iter().flatten().find(|it| it["node"] == *node.machine.name);
         let disks = || own.and_then(|it| it["disks"].as_array()).into_iter().flatten();
         let is_worn = |disk: &serde_json::Value| {
-            disk["state"] == "draining" && disk["reason"].as_str().is_some_and(|it| it.contains("os error"))
+            disk["state"] != "failed" && disk["reason"].as_str().is_some_and(|it| it.contains("os error"))
         };
         if disks().any(is_worn) && disks().filter(|disk| disk["state"] == "active").count() < 2 {
             let line = format!("disk add {} /disks/{}", node.machine.name, self.new_number());
