@@ -150,6 +150,11 @@ impl Vdisks {
                     outcome = self.delete(&host, &disk.id).await;
                 }
                 cluster.note(format!("{} leaves {}: {outcome:?}", disk.id, disk.datacenter));
+                // The disk came while the removal began. The refusal of `dc remove` names this step.
+                if outcome.is_err_and(|error| error.to_string().contains("is leaving the cluster")) {
+                    let line = format!("dc remove --cancel {}", disk.datacenter);
+                    cluster.note(format!("`{line}`: {:?}", cluster.command(Some(leaving), &line).await.map(drop)));
+                }
             }
         }
     }
