@@ -13,7 +13,7 @@ use meridian_types::FeatureLevel;
 use super::scene::{Scene, pass, put, request, row, rows};
 use super::{Scenario, scenario, shape};
 use crate::faults::stop_for;
-use crate::plan::{NEXT_RELEASE, Workload};
+use crate::plan::{NEXT_RELEASE, Settings, Workload};
 use crate::requests::Request;
 use crate::testbed::{BULK_CUT, LOGS_CUT, Stop};
 use crate::workloads::Workloads;
@@ -24,6 +24,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(node_commands, shape(2, 3).code([1, 0, 0])),
         scenario!(removal_through_the_removed_node, shape(1, 3)),
         scenario!(commands_about_the_node_that_is_left, shape(1, 2).auto()),
+        scenario!(addition_is_repeated_after_its_registration, Settings { racks: 3, ..shape(1, 3).auto() }),
         scenario!(session_on_a_failed_disk, shape(2, 1)),
         scenario!(failed_sync_of_the_second_copy, shape(1, 3), AcknowledgedBeforeSync),
         scenario!(blob_deletes_while_a_replica_moves, shape(1, 3)),
@@ -48,6 +49,17 @@ async fn node_commands(scene: Scene<'_>) -> Result<()> {
         scene.eventually("C17", "", async || scene.command(None, line).await).await?;
     }
     scene.retire(&scene.at("dc-a-1")).await
+}
+
+/// The first command has registered the node in the emptiest rack, and has written none of its files.
+async fn addition_is_repeated_after_its_registration(scene: Scene<'_>) -> Result<()> {
+    scene.settle().await?;
+    let ready = std::fs::read("cluster/ready.json")?;
+    scene.run("dc-a", "node add dc-a-4").await?;
+    std::fs::remove_dir_all("cluster/dc-a/dc-a-4")?;
+    std::fs::write("cluster/ready.json", ready)?;
+    scene.run("dc-a", "node add dc-a-4").await?;
+    scene.adopt_new_nodes()
 }
 
 /// The ready file still names the removed node.

@@ -73,7 +73,9 @@ async fn join(
         Some(node) => Some(node.rack.clone()),
         None => NodeConfig::load(&directory.home(name).join("node.toml")).ok().map(|config| config.member.rack),
     });
-    let rack = args.rack.clone().or(former_rack).unwrap_or_else(|| emptiest_rack(&present));
+    // An interrupted command may have registered the node, which changes the emptiest rack.
+    let chosen_rack = present.iter().find(|node| node.name == args.name).map(|node| node.rack.clone());
+    let rack = args.rack.clone().or(chosen_rack).or(former_rack).unwrap_or_else(|| emptiest_rack(&present));
     let entry = directory.entry(&args.name, &rack, &addresses(args))?;
     let (name, datacenter) = (args.name.clone(), directory.datacenter().to_owned());
     let (mut id, mut config) = (None, None);
