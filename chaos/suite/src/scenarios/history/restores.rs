@@ -13,6 +13,7 @@ use super::{
 };
 use crate::cluster::EVENTUALLY;
 use crate::history::Value;
+use crate::requests::Request;
 use crate::scenarios::scene::{Scene, pass};
 use crate::scenarios::{Scenario, scenario, shape};
 use crate::snapshots::{admin, restore};
@@ -26,6 +27,7 @@ pub fn all() -> Vec<Scenario> {
             RestoreTakesMovedChunks
         ),
         scenario!(restore_during_a_cut, shape(2, 1), RestoreWinsUnseen),
+        scenario!(restore_in_a_datacenter_that_joined_after_the_deletes, shape(1, 1).auto()),
         scenario!(restores_at_the_same_time, shape(2, 1)),
         scenario!(restore_whose_node_is_killed, shape(1, 3), RestoreRevertsClients),
     ]
@@ -40,6 +42,22 @@ pub async fn restore_to(scene: Scene<'_>, name: &str) -> Result<Json> {
 async fn await_done(scene: Scene<'_>, place: &str) -> Result<Json> {
     let report = async || scene.send(place, admin("GET", "bucket", "restore")).await.json();
     scene.until(report, |report| report["state"] == "done").await
+}
+
+/// dc-b has never had the tombstones, except in the history. A later snapshot must still show the restored objects.
+async fn restore_in_a_datacenter_that_joined_after_the_deletes(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.put("dc-a", "key", 1).await?;
+    snapshot(scene, "dc-a", "old").await?;
+    scene.delete("dc-a", "key").await?;
+    pass(30).await;
+    scene.run("dc-a", "dc add dc-b --nodes 1").await?;
+    scene.adopt_new_nodes()?;
+    scene.settle().await?;
+    scene.insist("dc-b", restore("bucket", "old", "")).await?;
+    await_done(scene, "dc-b").await?;
+    snapshot(scene, "dc-b", "new").await?;
+    scene.call("dc-b", Request::s3("GET", "/bucket--at-new/key"), 200).await.map(drop)
 }
 
 /// Of two snapshots with one name, the later one is renamed. The printed undo would then name the other one.

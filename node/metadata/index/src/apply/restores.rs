@@ -160,7 +160,10 @@ fn restored_position(
     mode: VersionMode,
 ) -> Result<(VersionId, Stamp), MachineError> {
     // Other datacenters may still have the tombstones up to this time, and no unseen write is that old.
-    let mut floor = partition::stable(apply.view)?.settled;
+    let mut floor = match current {
+        Some(_) => partition::stable(apply.view)?.settled,
+        None => apply.released_through(&keys::object_row(bucket, key, VersionId::Null))?,
+    };
     if Planted::RestoreWinsUnseen.is_enabled() {
         floor = Timestamp::from_raw(stamp.timestamp.raw() - 1);
     }

@@ -3,7 +3,7 @@
 //! Invariants: if an object row has changes, they include the one that the row shows. A key that has changes or retired
 //! chunks has a head, and every addition requests a garbage collection.
 
-use meridian_types::{BucketId, ObjectKey, Planted, Stamp, Timestamp};
+use meridian_types::{BucketId, FeatureLevel, ObjectKey, Planted, Stamp, Timestamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -15,7 +15,7 @@ use crate::kv::KvRead;
 use crate::moment::Moment;
 use crate::objects::chunks::ChunkRef;
 use crate::objects::merge::{Merge, merge, outranks};
-use crate::objects::row::{ObjectVersion, is_derived};
+use crate::objects::row::{ObjectVersion, VersionKind, is_derived};
 use crate::objects::versions;
 use crate::record::{Row, collect, decode, read};
 use crate::{keys, partition};
@@ -119,8 +119,19 @@ impl Apply<'_, '_> {
         Ok(())
     }
 
+    /// The time up to which the tombstones of `row`, which has no live version, were released. A full copy does not
+    /// bring the settled time of its source, so only the history shows the releases before it.
+    pub(in crate::apply) fn released_through(&self, row: &[u8]) -> Result<Timestamp, MachineError> {
+        let settled = partition::stable(self.view)?.settled;
+        if self.level() == FeatureLevel::FIRST {
+            return Ok(settled);
+        }
+        let last = shown(self.view, row, &Moment::at(Timestamp::MAX), false)?;
+        Ok(last.filter(|it| it.kind == VersionKind::Tombstone).map_or(settled, |it| settled.max(it.stamp.timestamp)))
+    }
+
     fn role_after_release(&self, row: &[u8], incoming: &ObjectVersion) -> Result<Role, MachineError> {
-        let released = partition::stable(self.view)?.settled;
+        let released = self.released_through(row)?;
         let would_lose = !outranks_all_through(incoming, released)
             && shown(self.view, row, &Moment::at(released), false)?.is_some_and(|last| outranks(&last, incoming));
         Ok(if would_lose { Role::Afresh { released } } else { Role::Logged })
