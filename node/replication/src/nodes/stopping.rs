@@ -73,7 +73,7 @@ impl Nodes {
         let mut interrupts = Vec::new();
         if effects.stops_groups {
             interrupts.push(format!("{datacenter} serves no requests, because it has fewer than three nodes"));
-        } else if control.check_without(node, None).is_err() {
+        } else if control.map().is_some() && control.check_without(node, None).is_err() {
             interrupts.push(format!("{datacenter} refuses the writes whose replica code needs this node"));
         }
         if effects.unreadable_bytes > 0 {
