@@ -61,6 +61,8 @@ def test_a_node_with_last_copies_is_given_up_only_with_lost(tmp_path):
         s3 = nodes.client(node=old)
         assert {key: s3.get_object(Bucket="photos", Key=key)["Body"].read() for key in objects} == objects
 
+        # Otherwise the silence from before its start would pass for that after its end.
+        eventually(lambda: all(node["gossip"] == "live" for node in listed()))
         nodes.kill(old)
         await_silence(nodes, old)
         assert json.loads(nodes.cli(*replace, "--lost", "--json"))["replaces"]["losses"]
