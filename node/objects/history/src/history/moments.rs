@@ -205,7 +205,7 @@ impl History {
             let date = compact_time(unix_ms);
             return Err(missing(format!(
                 "at {date}, modification times were ahead of the clock, because of a write with a date in the future. \
-                 Name a snapshot, or a modification time that a listing shows, in the form {MODIFIED}{date}"
+                 Name a snapshot, or a modification time that a listing shows, in the form {MODIFIED}TIME"
             )));
         }
         if time < since {
