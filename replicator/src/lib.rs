@@ -54,7 +54,7 @@ pub use pull::{PullDecision, PullRefusal, decide_pull};
 pub use range_size::RangeSize;
 pub use rate::RateCap;
 pub use relay::{RelayCandidate, RelayChoice, Route, relayed_head};
-pub use site_time::{ClockReading, DateDoubt, SharedTime, SiteTime, TimeNote};
+pub use site_time::{ClockReading, DateDoubt, SharedTime, SiteTime, TimeNote, is_ambiguous_under};
 pub use stable::{MemberReport, SourceReport, StableTimes, StableView};
 pub use stream::{Effect, Event, HoldReason, Stream, StreamState};
 pub use survivors::{Difference, Remains, Survivors};

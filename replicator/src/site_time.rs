@@ -12,6 +12,8 @@
 
 use meridian_types::Timestamp;
 
+use crate::clock::RunAhead;
+
 /// A smaller step is believed at once, so that a restart delays nothing.
 const TOLERANCE_MS: u64 = 5 * 60_000;
 /// Stamps that are less far ahead of the clock get no lead. The node waits for them.
@@ -44,6 +46,8 @@ pub struct TimeNote {
 pub struct SharedTime {
     pub stamps: Timestamp,
     pub trusted: Timestamp,
+    /// See `TimeNote::shifted`. A node that was added or away can learn these dates only from a sibling.
+    pub shifted: (Timestamp, Timestamp),
 }
 
 /// A date that is not trusted yet.
@@ -174,6 +178,10 @@ impl SiteTime {
     pub fn hear(&mut self, theirs: SharedTime, now: ClockReading) {
         self.follow(theirs.stamps, now);
         self.trusted.raise(theirs.trusted, now);
+        self.shifted = match (self.shifted, theirs.shifted) {
+            ((Timestamp::ZERO, _), dates) | (dates, (Timestamp::ZERO, _)) => dates,
+            (own, other) => (own.0.min(other.0), own.1.max(other.1)),
+        };
     }
 
     /// Accepts small steps of the date, and begins and ends probations. Call it regularly.
@@ -208,7 +216,7 @@ impl SiteTime {
     }
 
     pub fn shared(&self, now: ClockReading) -> SharedTime {
-        SharedTime { stamps: self.stamps(now), trusted: self.trusted_through(now) }
+        SharedTime { stamps: self.stamps(now), trusted: self.trusted_through(now), shifted: self.shifted_until(now) }
     }
 
     pub fn note(&self, now: ClockReading) -> TimeNote {
@@ -216,6 +224,12 @@ impl SiteTime {
         let left_ms = ends_ms.saturating_sub(now.monotonic_ms);
         TimeNote { trusted: self.trusted_through(now), step_ms, left_ms, shifted: self.shifted_until(now) }
     }
+}
+
+/// Like `SiteTime::is_ambiguous`, for the lead that the operator has set. The setting does not say when that lead
+/// began, so all earlier dates count.
+pub fn is_ambiguous_under(ahead: RunAhead, time: Timestamp, date: Timestamp) -> bool {
+    time <= date.plus_ms(LEAD_MS_MIN) && ahead.time_at(time).ms_since(time) > TOLERANCE_MS
 }
 
 #[cfg(test)]
@@ -311,6 +325,37 @@ mod tests {
     }
 
     #[test]
+    fn a_new_node_learns_the_ambiguous_dates_during_a_lead_and_after_it() {
+        let wrong = reading(DAY_MS, 0);
+        let mut first = started(wrong);
+        first.follow(wrong.date, wrong);
+        let first = restarted(&first, wrong, reading(HOUR_MS, 0));
+        let running = reading(3 * HOUR_MS, 2 * HOUR_MS);
+        let later = reading(2 * DAY_MS, 0);
+        for (mut sibling, now) in [(first.clone(), running), (restarted(&first, running, later), later)] {
+            let theirs = sibling.shared(now);
+            let note = TimeNote { trusted: theirs.trusted, ..TimeNote::default() };
+            let mut added = SiteTime::new(theirs.stamps, note, DAY_MS, now);
+            added.advance(now);
+            sibling.hear(added.shared(now), now);
+            added.hear(theirs, now);
+            for time in [&sibling, &restarted(&added, now, now)] {
+                let ambiguous = [0, 1, 3, 30].map(|hours| time.is_ambiguous(at(hours * HOUR_MS), now));
+                assert_eq!(ambiguous, [false, true, true, false]);
+            }
+        }
+    }
+
+    #[test]
+    fn dates_are_ambiguous_while_a_set_lead_is_large_and_modification_times_are_not() {
+        let ahead = RunAhead::passing(at(2 * HOUR_MS), at(0));
+        let is_ambiguous = |time_ms, date_ms| is_ambiguous_under(ahead, at(time_ms), at(date_ms));
+        assert!(is_ambiguous(HOUR_MS, HOUR_MS) && is_ambiguous(HOUR_MS, 30 * DAY_MS));
+        assert!(!is_ambiguous(2 * HOUR_MS, HOUR_MS) && !is_ambiguous(9 * DAY_MS, 30 * DAY_MS));
+        assert!(!is_ambiguous_under(RunAhead::default(), at(0), at(0)));
+    }
+
+    #[test]
     fn a_date_in_the_past_lowers_no_time_and_its_correction_adds_no_lead() {
         let wrong = reading(0, 0);
         let note = TimeNote { trusted: at(YEAR_MS), ..TimeNote::default() };
@@ -326,7 +371,7 @@ mod tests {
     fn a_node_that_was_away_believes_what_its_siblings_trust() {
         let now = reading(YEAR_MS, 0);
         let mut time = started(now);
-        time.hear(SharedTime { stamps: now.date, trusted: now.date }, now);
+        time.hear(SharedTime { stamps: now.date, trusted: now.date, ..SharedTime::default() }, now);
         assert_eq!((time.stamps(now), time.trusted(now), time.doubt(now)), (now.date, now.date, None));
     }
 }

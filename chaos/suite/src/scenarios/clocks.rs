@@ -166,7 +166,23 @@ async fn writes_after_a_start_hours_ahead(scene: Scene<'_>) -> Result<()> {
     let cut = scene.impair("dc-a", "dc-b", Link::CUT)?;
     write_ahead(scene, DAY_MS / 12).await?;
     scene.heal_links(cut)?;
-    follow_the_advice(scene, "dc-a,dc-b").await
+    follow_the_advice(scene, "dc-a,dc-b").await?;
+    scene.run("dc-b", "bucket set bucket --history 1d").await?;
+    pass(10).await;
+    expect_ambiguous(scene, "dc-b", "bucket", present_date()?).await
+}
+
+/// The date of the clients.
+fn present_date() -> Result<jiff::Timestamp> {
+    Ok(jiff::Timestamp::from_millisecond(SystemClock::new().wall().unix_ms() as i64)?)
+}
+
+/// A restore to this date would return an earlier state, because the writes of that date have later stamps.
+async fn expect_ambiguous(scene: Scene<'_>, place: &str, bucket: &str, date: jiff::Timestamp) -> Result<()> {
+    let line = format!("bucket restore {bucket} --dry-run --to {date:.0}");
+    let restore = scene.command(Some(&scene.node(place)), &line).await;
+    ensure!(restore.as_ref().is_err_and(|error| error.contains("ahead of the clock")), "{place}: {restore:?}");
+    Ok(())
 }
 
 /// What a date can take from a cluster of one datacenter.
@@ -180,13 +196,12 @@ struct Dated {
 impl Dated {
     async fn write(scene: Scene<'_>) -> Result<Self> {
         let mut reads = Vec::from(begin_with_expiring_data(scene).await?);
-        let now = || jiff::Timestamp::from_millisecond(SystemClock::new().wall().unix_ms() as i64);
 
         scene.insist("dc-a", Request::s3("PUT", "/past")).await?;
         scene.run("dc-a", "bucket set past --history 30d").await?;
         scene.insist("dc-a", Request::s3("PUT", "/past/key").body(vec![7; SIZES.start])).await?;
         pass(2).await;
-        reads.push(Request::s3("GET", format!("/past--at-{}/key", now()?.strftime("%Y%m%dt%H%M%Sz"))));
+        reads.push(Request::s3("GET", format!("/past--at-{}/key", present_date()?.strftime("%Y%m%dt%H%M%Sz"))));
         pass(2).await;
         scene.insist("dc-a", Request::s3("DELETE", "/past/key")).await?;
 
@@ -207,7 +222,7 @@ impl Dated {
 
         let stored = scene.insist("dc-a", Request::s3("PUT", "/locked/key").body("locked")).await?;
         let version = format!("/locked/key?versionId={}", stored.header("x-amz-version-id"));
-        let until = now()? + jiff::SignedDuration::from_hours(48);
+        let until = present_date()? + jiff::SignedDuration::from_hours(48);
         let text =
             format!("<Retention><Mode>COMPLIANCE</Mode><RetainUntilDate>{until:.0}</RetainUntilDate></Retention>");
         scene.insist("dc-a", Request::s3("PUT", format!("{version}&retention")).document(&text)).await?;
@@ -311,13 +326,17 @@ async fn writes_after_a_start_of_the_only_node_a_year_ahead(scene: Scene<'_>) ->
     dated.check(scene).await?;
     scene.expect_all("dc-a", "ahead", SIZES).await?;
     pass(10).await;
-    let now = jiff::Timestamp::from_millisecond(SystemClock::new().wall().unix_ms() as i64)?;
-    let restore = scene.command(None, &format!("bucket restore past --dry-run --to {now:.0}")).await;
-    ensure!(restore.as_ref().is_err_and(|error| error.contains("ahead of the clock")), "{restore:?}");
+    let now = present_date()?;
+    expect_ambiguous(scene, "dc-a", "past", now).await?;
     scene.run("dc-a", &format!("bucket restore past --dry-run --to modified-{now:.0}")).await?;
     let refusal = scene.command(None, "dc add dc-b --nodes 2").await.err().unwrap_or_default();
     ensure!(refusal.contains("timing.clock_ahead_until_s"), "{refusal}");
-    Ok(())
+
+    pass(10).await;
+    scene.run("dc-a", "node add dc-a-4").await?;
+    scene.adopt_new_nodes()?;
+    scene.insist("dc-a-4", put("added", 3)).await?;
+    expect_ambiguous(scene, "dc-a-4", "past", now).await
 }
 
 async fn writes_after_a_start_of_the_only_site_a_year_ahead(scene: Scene<'_>) -> Result<()> {

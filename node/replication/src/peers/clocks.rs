@@ -19,13 +19,21 @@ const STAMP_INTERVAL_MS: u64 = 3_600_000;
 const STAMP_INTERVAL_ALONE_MS: u64 = 120_000;
 
 pub(crate) fn site_time_message(clock: &HybridClock) -> Option<SiteTime> {
-    clock.shared_time().map(|time| SiteTime { stamps: time.stamps.raw(), trusted: time.trusted.raw() })
+    clock.shared_time().map(|time| SiteTime {
+        stamps: time.stamps.raw(),
+        trusted: time.trusted.raw(),
+        first_shifted: time.shifted.0.raw(),
+        last_shifted: time.shifted.1.raw(),
+    })
 }
 
 /// Takes the times in the response of a sibling, whose clock has shown `wall`.
 pub(crate) fn hear_site_time(clock: &HybridClock, wall: u64, message: Option<SiteTime>) {
-    let time =
-        |it: SiteTime| SharedTime { stamps: Timestamp::from_raw(it.stamps), trusted: Timestamp::from_raw(it.trusted) };
+    let time = |it: SiteTime| SharedTime {
+        stamps: Timestamp::from_raw(it.stamps),
+        trusted: Timestamp::from_raw(it.trusted),
+        shifted: (Timestamp::from_raw(it.first_shifted), Timestamp::from_raw(it.last_shifted)),
+    };
     clock.hear_sibling(Timestamp::from_raw(wall), message.map(time));
 }
 

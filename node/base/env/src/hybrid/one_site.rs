@@ -4,7 +4,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use meridian_replicator::{ClockReading, DateDoubt, RunAhead, SharedTime, SiteTime, TimeNote};
+use meridian_replicator::{ClockReading, DateDoubt, RunAhead, SharedTime, SiteTime, TimeNote, is_ambiguous_under};
 use meridian_types::{Planted, Timestamp};
 use parking_lot::{Mutex, RwLock};
 
@@ -120,7 +120,8 @@ impl HybridClock {
     pub fn hear_sibling(&self, shown: Timestamp, theirs: Option<SharedTime>) {
         let site = &self.shared.site;
         let now = self.shared.reading();
-        let theirs = theirs.unwrap_or(SharedTime { stamps: shown, trusted: self.shared.ahead().date_at(shown) });
+        let trusted = self.shared.ahead().date_at(shown);
+        let theirs = theirs.unwrap_or(SharedTime { stamps: shown, trusted, ..SharedTime::default() });
         let agrees = shown.unix_ms().abs_diff(now.shown.unix_ms()) <= HEARD_WITHIN_MS;
         if site.is_alone() && agrees && theirs.stamps > Timestamp::ZERO {
             let first = TimeNote { trusted: theirs.trusted, ..TimeNote::default() };
@@ -156,9 +157,10 @@ impl HybridClock {
         self.shared.of_site(SiteTime::doubt).flatten()
     }
 
-    /// See `SiteTime::is_ambiguous`.
+    /// See `SiteTime::is_ambiguous`. Several datacenters have a lead only by the operator's setting.
     pub fn is_ambiguous(&self, moment: Timestamp) -> bool {
-        self.shared.of_site(|time, now| time.is_ambiguous(moment, now)).unwrap_or(false)
+        is_ambiguous_under(self.shared.ahead(), moment, self.date())
+            || self.shared.of_site(|time, now| time.is_ambiguous(moment, now)).unwrap_or(false)
     }
 
     /// The date, unless it is before one that was trusted already. Several datacenters take no write then.
