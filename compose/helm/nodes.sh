@@ -151,7 +151,8 @@ case "$command" in
             sed -n 's/^name = "\(.*\)"$/\1/p' | grep -F "$pod" | head -1)
         if [ "$old" = "${applied:-$old}" ]; then
             # Without --lost, `node replace` would let a running node leave, whose disks are deleted below.
-            [[ $(listed "$old") != *'"gossip":"live"'* ]] || fail "the node $old runs, or ran a moment ago"
+            [[ $(listed "$old") != *'"state":"member"'* ]] ||
+                meridian node remove "$old" --lost --dry-run --ready-file "$directory/ready.json" >/dev/null
             hosts=(--address "$(host_of "$pod" "$address")" --public-address "$(host_of "$pod" "$public_address")")
             meridian node replace "$old" "$(next_node "$pod")" --dir "$directory" --datacenter "${pod%-*}" \
                 "${hosts[@]}" "${accepted[@]}" >/dev/null

@@ -203,8 +203,7 @@ echo "added dc-a-4"
 
 stop_pod KILL dc-a-2
 rm -rf "$work/pods/dc-a-2"
-# The cluster refuses the replacement until it has noticed that the node is down.
-wait_until "the lost node can be replaced" ./nodes.sh replace "$work/cluster" dc-a-2
+./nodes.sh replace "$work/cluster" dc-a-2
 run_pod dc-a-2
 wait_until "the node with the empty disk is a member" is_state dc-a-2-r2 "member live"
 echo "replaced dc-a-2 by dc-a-2-r2"

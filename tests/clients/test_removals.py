@@ -8,7 +8,10 @@ import requests
 from nodes import Nodes, eventually
 
 
-def await_silence(nodes, name):
+def kill_and_await_silence(nodes, name):
+    """A node is also silent until its first heartbeats have arrived, and these may arrive after the kill."""
+    eventually(lambda: all(node["gossip"] == "live" for node in json.loads(nodes.cli("node", "list", "--json"))))
+    nodes.kill(name)
     eventually(lambda: re.search(rf"{name} .*silent", nodes.cli("node", "list", codes=(0, 1))))
 
 
@@ -43,8 +46,7 @@ def test_a_node_with_last_copies_is_given_up_only_with_lost(tmp_path):
         assert "can't be read" in spared["interrupts"][0], "one copy holds up no stop, but is named"
         before = state()
         assert "is running" in nodes.cli(*replace, "--lost", codes=(1,))
-        nodes.kill(old)
-        await_silence(nodes, old)
+        kill_and_await_silence(nodes, old)
         refusal = nodes.cli(*replace, codes=(1,))
         assert "this may lose" in refusal and "nothing was changed" in refusal and "--lost" in refusal
         for path in ["nodes/remove", "datacenters/dc-a/remove-node"]:
@@ -61,10 +63,7 @@ def test_a_node_with_last_copies_is_given_up_only_with_lost(tmp_path):
         s3 = nodes.client(node=old)
         assert {key: s3.get_object(Bucket="photos", Key=key)["Body"].read() for key in objects} == objects
 
-        # Otherwise the silence from before its start would pass for that after its end.
-        eventually(lambda: all(node["gossip"] == "live" for node in listed()))
-        nodes.kill(old)
-        await_silence(nodes, old)
+        kill_and_await_silence(nodes, old)
         assert json.loads(nodes.cli(*replace, "--lost", "--json"))["replaces"]["losses"]
         assert (old, "member") not in state()[0]
 

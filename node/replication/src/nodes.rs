@@ -14,9 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_admin_api::{AddedNode, Holder, NodeEntry, Removal, RemoveRequest, RemovedNode, ask_first};
-use meridian_control::{MapNode, NodeAddresses, NodeInfo, NodeState, VolumeRecord};
+use meridian_control::{MapNode, NodeAddresses, NodeInfo, NodeRecord, NodeState, VolumeRecord};
 use meridian_types::{DatacenterId, NodeId, NodeName, VolumeId};
 use meridian_wire::replication::VolumesRequest;
+use tokio::time::Instant;
 
 use crate::error::{ReplicationError, reason_of};
 use crate::local::Local;
@@ -28,6 +29,10 @@ use crate::report::Reporter;
 const COPY_SPEED_ASSUMED: u64 = 100 << 20;
 /// How long a node may take to respond before it is allowed to leave.
 const RESPONSE_WAIT: Duration = Duration::from_secs(3);
+/// How long gossip may take to miss a node that has stopped. It needs twelve mean intervals between heartbeats, which
+/// are about a second. The deadlines of the calls that remove a node are longer than this.
+const SILENCE_WAIT_MAX: Duration = Duration::from_secs(20);
+const SILENCE_POLL: Duration = Duration::from_millis(500);
 
 fn addresses_of(entry: NodeEntry) -> Result<NodeAddresses, ReplicationError> {
     let name: NodeName = entry
@@ -122,6 +127,27 @@ impl Nodes {
         reply.map(drop).map_err(silent)
     }
 
+    /// A node is down if it does not respond and gossip misses it. Neither is enough: only this link may be broken, and
+    /// gossip misses a node for a while after a start. Gossip also reports a stopped node as live for some seconds,
+    /// even after it has missed it, because siblings pass on its last heartbeats. This waits for the two to agree.
+    async fn confirm_down(&self, node: &NodeRecord) -> Result<(), ReplicationError> {
+        let until = Instant::now() + SILENCE_WAIT_MAX;
+        let is_sibling = self.peers.siblings().get(node.id).is_some();
+        let runs = || ReplicationError::NodeRuns { name: node.info.name.to_string() };
+        loop {
+            if node.id == self.local.node() || (is_sibling && self.check_responds(node.id).await.is_ok()) {
+                return Err(runs());
+            }
+            if !self.local.control.is_live(node.id) {
+                return Ok(());
+            }
+            if Instant::now() >= until {
+                return Err(runs());
+            }
+            tokio::time::sleep(SILENCE_POLL).await;
+        }
+    }
+
     /// Cancels the departure of a node. Data that has already left the node moves back when the nodes are rebalanced.
     ///
     /// # Errors
@@ -139,11 +165,7 @@ impl Nodes {
     pub async fn lose_node(&self, request: &RemoveRequest) -> Result<RemovedNode, ReplicationError> {
         let control = &self.local.control;
         let node = self.node_named(&request.node)?;
-        // Gossip misses a node for a while after a start.
-        let is_sibling = self.peers.siblings().get(node.id).is_some();
-        if control.is_live(node.id) || (is_sibling && self.check_responds(node.id).await.is_ok()) {
-            return Err(ReplicationError::NodeRuns { name: node.info.name.to_string() });
-        }
+        self.confirm_down(&node).await?;
         let mut content = self.losses_with(node.id, node.info.name.as_str()).await;
         content.no_longer_survives = control.no_longer_survived_without(node.id, request.successor_rack.as_deref());
         if !request.dry_run {

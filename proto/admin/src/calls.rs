@@ -100,7 +100,7 @@ calls! {
     /// Let a node take no further volumes, or take them again
     POST "nodes/drain" drain_node() body DrainRequest -> NodeListing;
     /// Remove a node that is lost, or whose data then moves to others
-    POST "nodes/remove" remove_node() body RemoveRequest -> RemovedNode;
+    POST "nodes/remove" remove_node() body RemoveRequest -> RemovedNode, 30 s;
     /// Register a node that may join; `meridian node add` also writes its files
     POST "nodes/add" add_node() body NodeEntry -> AddedNode;
 

@@ -32,6 +32,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(remote_blob_deletes_while_a_replica_moves, shape(2, 3)),
         scenario!(blob_deletes_while_an_inherited_mirror_moves, shape(2, 3)),
         scenario!(replacement_of_a_node_that_has_just_died, shape(1, 3)),
+        scenario!(replacement_of_a_node_that_has_just_started, shape(1, 3)),
         scenario!(blobs_at_a_node_that_is_cut_off, shape(1, 3)),
         scenario!(dead_node_with_a_mirror, small_volumes, LostCopyCounted),
         scenario!(node_lost_after_a_seal_without_the_other_replica, shape(1, 3), LostTailAwaited),
@@ -279,10 +280,30 @@ async fn replacement_of_a_node_that_has_just_died(scene: Scene<'_>) -> Result<()
     scene.begin().await?;
     scene.put("dc-a-3", "kept", 50_000).await?;
     scene.retire(&scene.at("dc-a-3")).await?;
-    scene.run("dc-a-1", "node replace dc-a-3 dc-a-4").await?;
+    let replaced = scene.command(Some(&scene.node("dc-a-1")), "node replace dc-a-3 dc-a-4").await;
+    ensure!(replaced.is_ok(), "{replaced:?}");
     scene.adopt_new_nodes()?;
     scene.shown("dc-a-1", "node list", |nodes| nodes.is_array() && row(nodes, "name", "dc-a-3").is_null()).await?;
     scene.expect("dc-a-4", "kept", Some(50_000)).await
+}
+
+/// Gossip still misses the node. It runs, so its data moves to other nodes.
+async fn replacement_of_a_node_that_has_just_started(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.kill("dc-a-3").await?;
+    pass(30).await;
+    scene.start("dc-a-3");
+    let asked = scene.node("dc-a-1");
+    let responds = async || scene.command(Some(&asked), "node remove dc-a-3 --dry-run").await.is_ok();
+    scene.as_soon_as("dc-a-3 responds", responds).await?;
+    let nodes = scene.json("dc-a-1", "node list").await;
+    ensure!(row(&nodes, "name", "dc-a-3")["gossip"] == "silent", "gossip was faster than the scenario");
+    let replaced = scene.command(Some(&asked), "node replace dc-a-3 dc-a-4").await;
+    ensure!(replaced.is_ok(), "{replaced:?}");
+    scene.shown("dc-a-1", "node list", |nodes| row(nodes, "name", "dc-a-3")["state"] == "leaving").await?;
+    scene.adopt_new_nodes()?;
+    scene.run("dc-a-1", "node remove dc-a-3").await?;
+    scene.retire(&scene.at("dc-a-3")).await
 }
 
 /// A node may never learn of its own removal. The command must end, and say how to go on.

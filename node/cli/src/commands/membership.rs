@@ -18,7 +18,7 @@ use meridian_types::{short_bytes, short_duration};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::losses::{announce, cost};
+use super::losses::{announce, cost, foresee_loss};
 use super::secrets::advise_rotation;
 use crate::arguments::{ConnectionArgs, NewNodeArgs, RemoveNodeArgs, ReplaceNodeArgs};
 use crate::client::cluster_directory;
@@ -87,7 +87,7 @@ async fn join(
     report(connection, &Addition { name, datacenter, id, config, bytes, replaces: None })
 }
 
-/// Replaces a node with a new one. If the old node is not live, it is given up immediately. Otherwise it is removed
+/// Replaces a node with a new one. If the old node is down, it is given up immediately. Otherwise it is removed
 /// once its data has moved to other nodes. A dry run comes first, so that a refusal leaves nothing behind.
 pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Result<ExitCode> {
     let directory = open(connection, &args.new)?;
@@ -103,16 +103,9 @@ pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Res
     })?;
     let addresses = addresses(&args.new);
     let entry = directory.entry(&args.new.name, args.new.rack.as_deref().unwrap_or(&old.rack), &addresses)?;
-    let removal = match old.gossip.as_str() {
-        _ if args.lost => Removal::Lost,
-        "live" => Removal::Leave,
-        _ => Removal::Down,
-    };
+    let (removal, foreseen) = choose_removal(&client, args, &entry.rack).await?;
     let is_lost = removal != Removal::Leave;
     let request = RemoveRequest { node: args.old.clone(), removal, dry_run: false, successor_rack: None };
-    // A node of release 0.1.0 refuses the field, so it is sent only where the result depends on it.
-    let successor_rack = Some(entry.rack.clone()).filter(|_| args.new.dry_run || !is_lost);
-    let foreseen = client.remove_node(&RemoveRequest { dry_run: true, successor_rack, ..request.clone() }).await?;
     let (name, datacenter, bytes) = (args.new.name.clone(), directory.datacenter().to_owned(), old.bytes);
     if args.new.dry_run {
         let replaces = Some(foreseen);
@@ -136,6 +129,25 @@ pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Res
     let (id, config) = (Some(added.id), Some(directory.write(&added, &addresses, is_gone)?));
     advise_rotation(&args.old);
     report(connection, &Addition { name, datacenter, id, config, bytes, replaces })
+}
+
+/// Returns how the old node is removed, with the dry run of that. The list of nodes can't tell whether the node runs,
+/// because it is wrong for some seconds after each start and stop. But only a running node is refused as lost.
+async fn choose_removal(client: &AdminClient, args: &ReplaceNodeArgs, rack: &str) -> Result<(Removal, RemovedNode)> {
+    let trial = |removal| RemoveRequest {
+        node: args.old.clone(),
+        removal,
+        dry_run: true,
+        // A node of release 0.1.0 refuses the field, so it is sent only where the result depends on it.
+        successor_rack: (args.new.dry_run || removal == Removal::Leave).then(|| rack.to_owned()),
+    };
+    let removal = if args.lost { Removal::Lost } else { Removal::Down };
+    match foresee_loss(client, trial(removal)).await {
+        Err(error) if error.status == Some(StatusCode::CONFLICT) && !args.lost => {
+            Ok((Removal::Leave, client.remove_node(&trial(Removal::Leave)).await?))
+        }
+        foreseen => Ok((removal, foreseen?)),
+    }
 }
 
 fn check_free(directory: &ClusterDirectory, name: &str) -> Result<()> {
@@ -211,10 +223,14 @@ pub async fn remove(connection: &ConnectionArgs, args: &RemoveNodeArgs) -> Resul
         (false, false) => Removal::Leave,
     };
     let request = RemoveRequest { node: args.node.clone(), removal, dry_run: args.dry_run, successor_rack: None };
-    if args.lost && !args.dry_run {
-        announce(&client.remove_node(&RemoveRequest { dry_run: true, ..request.clone() }).await?.losses);
-    }
-    let removed = client.remove_node(&request).await?;
+    let removed = if args.lost && args.dry_run {
+        foresee_loss(&client, request).await?
+    } else {
+        if args.lost {
+            announce(&foresee_loss(&client, request.clone()).await?.losses);
+        }
+        client.remove_node(&request).await?
+    };
     let waits = removal == Removal::Leave && !args.dry_run;
     if waits {
         if !connection.json {
