@@ -179,8 +179,10 @@ impl Nodes {
     /// datacenter of which it has yet to get a mirror count like lost ones, because no watermark waits for them.
     pub async fn missing_volumes(&self, deadline: Duration) -> BTreeMap<DatacenterId, BTreeMap<VolumeId, bool>> {
         // Read before the files, because a mirror may become complete in between.
+        let newcomers = self.peers.newcomers();
         let owed = |record: &VolumeRecord| {
-            Some((record.id, self.local.control.mirroring().mirror_plan(record, true)?.missing))
+            let plan = self.local.control.mirroring().mirror_plan(record, true)?;
+            Some((record.id, newcomers.owed_with(record, &plan)))
         };
         let owed: Vec<_> = self.local.control.registry().volumes().iter().filter_map(owed).collect();
         let census = self.reporter.reachable_files(deadline).await.unwrap_or_default();

@@ -14,6 +14,7 @@ mod messages;
 mod mirror_fence;
 mod neighbours;
 pub(crate) mod numbered_list;
+mod owed_mirrors;
 mod relay;
 pub(crate) mod report_messages;
 mod reported_members;

@@ -22,7 +22,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use meridian_admin_api::ReclaimListing;
 use meridian_control::{VolumeState, WatermarkReport};
-use meridian_index::{DatacenterState, IndexError, queries};
+use meridian_index::{IndexError, queries};
 use meridian_replicator::{LogEntry, StreamState};
 use meridian_store::GroupView;
 use meridian_types::{Incarnation, LogPosition, NodeId, PartitionId, Sequence, Stamp, Timestamp};
@@ -358,9 +358,7 @@ fn volumes_of(reporter: &Reporter, node: NodeId) -> OwnBytes {
     let (mut mirrored, mut unmirrored) = (0, 0);
     let inherited = if node == reporter.local.node() { reporter.peers.departures().inherited_missing() } else { 0 };
     let mut to_mirror = BTreeMap::from([(u32::from(reporter.local.own().get()), inherited)]);
-    // The catalog shows a datacenter as a member before the plans include it. It must not look complete meanwhile.
-    let mut joining = reporter.local.control.mirroring().unplanned_datacenters();
-    joining.retain(|id| matches!(reporter.local.state_of(*id), DatacenterState::Joining | DatacenterState::Member));
+    let newcomers = reporter.peers.newcomers();
     let registry = reporter.local.control.registry();
     for record in
         registry.volumes().iter().filter(|record| record.primary == node && record.state != VolumeState::Dropped)
@@ -372,9 +370,8 @@ fn volumes_of(reporter: &Reporter, node: NodeId) -> OwnBytes {
         }
         *if record.mirrors.is_empty() { &mut unmirrored } else { &mut mirrored } += bytes;
         if let Some(plan) = reporter.local.control.mirroring().mirror_plan(record, true) {
-            let expected = joining.iter().filter(|id| plan.wants_more && !record.mirrors.contains(id));
-            let missing: BTreeSet<u32> = plan.missing.iter().chain(expected).map(|id| u32::from(id.get())).collect();
-            for datacenter in missing.into_iter().chain(plan.wants_more.then_some(0)) {
+            let missing = newcomers.owed_with(record, &plan).into_iter().map(|id| u32::from(id.get()));
+            for datacenter in missing.chain(plan.wants_more.then_some(0)) {
                 *to_mirror.entry(datacenter).or_default() += reporter.peers.live_bytes(record).unwrap_or(bytes);
             }
         }

@@ -29,10 +29,10 @@ use meridian_wire::replication::{
     AdminReply, AdminRequest, AwaitReply, AwaitRequest, BootReply, BootRequest, CloseLinksReply, CloseLinksRequest,
     CloseNodeRequest, CloseReply, CloseRequest, ConflictsReply, ConflictsRequest, CopyPartitionReply,
     CopyPartitionRequest, CountAsEmptyReply, CountAsEmptyRequest, DatacentersReply, DatacentersRequest, DisksReply,
-    DisksRequest, ExplainReply, ExplainRequest, HelloReply, HelloRequest, MirrorsRequest, PullLogsReply,
-    PullLogsRequest, RemainsRequest, StatusReply, StatusRequest, SweepReply, SweepRequest, VerificationReply,
-    VerificationRequest, VolumesReply, VolumesRequest, WriteFreezeOutcomeReply, WriteFreezeOutcomeRequest,
-    WriteFreezeReply, WriteFreezeRequest,
+    DisksRequest, ExplainReply, ExplainRequest, HelloReply, HelloRequest, MirrorsRequest, OwedMirrorsReply,
+    OwedMirrorsRequest, PullLogsReply, PullLogsRequest, RemainsRequest, StatusReply, StatusRequest, SweepReply,
+    SweepRequest, VerificationReply, VerificationRequest, VolumesReply, VolumesRequest, WriteFreezeOutcomeReply,
+    WriteFreezeOutcomeRequest, WriteFreezeReply, WriteFreezeRequest,
 };
 use meridian_wire::{LocalNode, Members, Parts, Peer, PeerCertificates, fields, in_parts};
 use tonic::{Request, Response, Status};
@@ -299,6 +299,12 @@ impl ReplicationRpc for ReplicationService {
         }
         let now = local.clock.next_waiting().await.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(CloseReply { timestamp: now.raw() }))
+    }
+
+    async fn owed_mirrors(&self, request: Request<OwedMirrorsRequest>) -> Result<Response<OwedMirrorsReply>, Status> {
+        let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
+        self.peer(&shown, request.caller.as_ref())?;
+        Ok(Response::new(OwedMirrorsReply { owed: self.served()?.replication.peers.owed_mirrors() }))
     }
 
     async fn await_watermark(&self, request: Request<AwaitRequest>) -> Result<Response<AwaitReply>, Status> {

@@ -13,6 +13,8 @@ pub fn all() -> Vec<Scenario> {
         scenario!(copies_follow_the_nodes_up_and_down, server.clone()),
         scenario!(only_node_takes_writes_until_its_successor_starts, shape(2, 1).auto()),
         scenario!(two_nodes_keep_two_copies_until_a_successor_starts, shape(1, 2).auto()),
+        scenario!(wait_covers_old_data_in_a_new_datacenter, server.clone()),
+        scenario!(wait_covers_old_data_after_a_raised_code, shape(2, 3).code([0, 0, 1])),
         scenario!(named_code_of_a_bucket_stays_until_it_is_changed, server),
         scenario!(changed_code_of_the_standard_class_applies_to_old_data, shape(1, 3).code([0, 0, 0])),
         scenario!(three_nodes_in_two_racks_write_without_any_one, Settings { racks: 2, ..shape(2, 3).auto() }),
@@ -90,6 +92,36 @@ async fn copies_follow_the_nodes_up_and_down(scene: Scene<'_>) -> Result<()> {
     expect_replicas(scene, 1).await?;
     scene.insist("dc-a", put("alone", 1)).await?;
     scene.expect_all("dc-a", "old", SIZES).await
+}
+
+/// dc-b should have the objects of dc-a, whose repair is paused. As soon as `replication wait` succeeds, it has them.
+async fn wait_for_old_data(scene: Scene<'_>) -> Result<()> {
+    for place in ["dc-a", "dc-b"] {
+        let early = scene.command(Some(&scene.node(place)), "replication wait --in dc-b --timeout 20s").await;
+        ensure!(early.as_ref().is_err_and(|error| error.contains("left to copy")), "{place}: {early:?}");
+    }
+    scene.run("dc-a", "repair resume").await?;
+    scene.run("dc-b", "replication wait --in dc-b").await?;
+    scene.kill("dc-a").await?;
+    scene.expect_all("dc-b", "old", SIZES).await.map(|()| scene.start("dc-a"))
+}
+
+async fn wait_covers_old_data_in_a_new_datacenter(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.put_all("dc-a", "old", SIZES).await?;
+    scene.run("dc-a", "repair pause").await?;
+    scene.eventually("C17", "", async || scene.command(None, "dc add dc-b").await).await?;
+    scene.adopt_new_nodes()?;
+    scene.insist("dc-b", put("new", 1)).await?;
+    wait_for_old_data(scene).await
+}
+
+async fn wait_covers_old_data_after_a_raised_code(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.put_all("dc-a", "old", SIZES).await?;
+    scene.run("dc-a", "repair pause").await?;
+    scene.run("dc-a", "class set STANDARD --replication 101").await?;
+    wait_for_old_data(scene).await
 }
 
 async fn named_code_of_a_bucket_stays_until_it_is_changed(scene: Scene<'_>) -> Result<()> {

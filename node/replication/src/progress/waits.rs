@@ -11,6 +11,7 @@
 
 pub(crate) mod ack;
 pub(crate) mod causal_token;
+mod owed_mirrors;
 pub(crate) mod written_positions;
 
 use std::collections::BTreeMap;
@@ -92,7 +93,12 @@ impl Waits {
                 self.wait_for((*origin, from), (*destination, to), *point, until, SILENCE_MAX, false)
             })
         });
-        let failures: Vec<WaitFailure> = join_all(pairs).await.into_iter().flatten().collect();
+        let mut failures: Vec<WaitFailure> = join_all(pairs).await.into_iter().flatten().collect();
+        // Only an origin whose writes have arrived is sure to know of a new destination.
+        if failures.is_empty() {
+            let owed = origins.iter().map(|(id, name)| self.wait_for_owed_mirrors((*id, name), &destinations, until));
+            failures = join_all(owed).await.into_iter().flatten().collect();
+        }
         Ok(WaitReport {
             met: failures.is_empty(),
             waited_ms: started.elapsed().as_millis() as u64,
