@@ -1,5 +1,5 @@
 //! The mirrors of this datacenter's volumes that other datacenters should have, and that are not whole yet. No
-//! watermark waits for them (`filling-mirrors-count-for-nothing`), so whoever says that bytes have arrived asks here.
+//! watermark waits for them (`filling-mirrors-count-for-nothing`), so a wait for bytes needs these as well.
 
 use std::collections::{BTreeMap, BTreeSet};
 
