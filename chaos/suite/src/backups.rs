@@ -26,6 +26,9 @@ pub async fn operate(cluster: &Cluster, node: &Node, random: &mut Random) {
         };
         let is_done = cluster.command(Some(node), &line).await.is_ok();
         cluster.note(format!("`{line}` has {}", if is_done { "succeeded" } else { "failed" }));
+        if line.starts_with("backup add") {
+            cluster.note_new_backup();
+        }
     }
 }
 

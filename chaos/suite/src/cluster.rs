@@ -31,6 +31,8 @@ use crate::testbed::{Machine, Stop, Testbed};
 pub const EVENTUALLY: Duration = Duration::from_secs(300);
 /// How long a node that has ended by itself stays down.
 const RESTART_PAUSE: Duration = Duration::from_secs(3);
+/// Over healthy links, a setting reaches the other datacenters within this time.
+const ARRIVAL_TIME: Duration = Duration::from_secs(3);
 /// A status that takes longer is not green.
 const STATUS_TIME_MAX: Duration = Duration::from_secs(30);
 /// The most tasks and connections of one node (C9).
@@ -84,8 +86,11 @@ pub struct Cluster {
     pub clock_error: Cell<Duration>,
     /// Whether a datacenter was removed or forgotten.
     pub has_shrunk: Cell<bool>,
-    /// A disk has been nearly full since the backups were last up to date. Expiries then do not wait for them.
-    pub was_full: Cell<bool>,
+    /// Since the backups were last up to date, a disk has been nearly full, or a datacenter may not have known of a new
+    /// backup. Expiries then do not wait.
+    pub backups_may_miss: Cell<bool>,
+    /// When a backup was last added.
+    backup_added: Cell<Option<Duration>>,
     /// Locked by the operation that runs.
     pub operator: Mutex<()>,
     /// Whether new nodes have the artificial feature level.
@@ -127,7 +132,7 @@ impl Cluster {
             run_command(&line).await.map_err(|error| anyhow!(error))?;
         }
         let (connections, began) = (Connections::new(&ready_file()?)?, Instant::now());
-        let (losses, wrong_clock, has_shrunk, was_full, nodes, names, link_faults, values, counter) =
+        let (losses, wrong_clock, has_shrunk, backups_may_miss, nodes, names, link_faults, values, counter) =
             Default::default();
         let cluster = Self {
             settings,
@@ -141,7 +146,8 @@ impl Cluster {
             awaited_stamps: Cell::new(None),
             clock_error: Cell::new(Duration::from_millis(meridian_types::limits::CLOCK_SKEW_MS_MAX_DEFAULT)),
             has_shrunk,
-            was_full,
+            backups_may_miss,
+            backup_added: Cell::new(None),
             is_upgraded: Cell::new(false),
             operator: Mutex::default(),
             takeovers: RefCell::default(),
@@ -292,7 +298,21 @@ impl Cluster {
         let pairs = pairs.flat_map(|(from, to)| [(from, to), if is_mutual { (to, from) } else { (from, to) }]);
         let id = self.new_number();
         self.link_faults.borrow_mut().insert(id, (pairs.collect(), fault));
+        self.allow_for_unknown_backup();
         self.update_links().map(|()| id)
+    }
+
+    pub fn note_new_backup(&self) {
+        self.backup_added.set(Some(self.now()));
+        self.allow_for_unknown_backup();
+    }
+
+    /// A fault of the links can keep the news of a backup from another datacenter.
+    fn allow_for_unknown_backup(&self) {
+        let is_on_its_way = self.backup_added.get().is_some_and(|added| self.now() < added + ARRIVAL_TIME);
+        if is_on_its_way && self.datacenters().len() > 1 && !self.link_faults.borrow().is_empty() {
+            self.backups_may_miss.set(true);
+        }
     }
 
     /// Cuts all links between `nodes` and the others. Returns the argument for `heal_links`.
@@ -530,12 +550,12 @@ impl Cluster {
         let began = self.now();
         self.eventually("C8", "", async || self.command(Some(node), &wait).await).await?;
         self.settled.borrow_mut().push(began..self.now());
-        if self.was_full.get() {
+        if self.backups_may_miss.get() {
             // A backup finds a miss only when it gets to that key.
             let backups = self.command_json(node, "backup list").await;
             let is_done =
                 |it: &serde_json::Value| it["lag_ms"].is_u64() && it["backlog_keys"] == 0 && it["missed"] == 0;
-            self.was_full.set(!backups.as_array().is_some_and(|all| all.iter().all(is_done)));
+            self.backups_may_miss.set(!backups.as_array().is_some_and(|all| all.iter().all(is_done)));
         }
         self.note("the cluster has settled");
         Ok(())
@@ -558,7 +578,8 @@ impl Cluster {
         }
         let lines = status.as_ref().err().into_iter().flat_map(|text| text.lines());
         let is_allowed = |line: &&str| {
-            line.contains("objects may have expired") || (self.was_full.get() && line.contains("objects have expired"))
+            line.contains("objects may have expired")
+                || (self.backups_may_miss.get() && line.contains("objects have expired"))
         };
         for advice in lines.filter(is_allowed) {
             let line = advice.rsplit_once("`meridian ").map_or("", |(_, line)| line.trim_end_matches('`'));

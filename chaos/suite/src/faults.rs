@@ -150,7 +150,7 @@ async fn inject_simulated(
             hosts().for_each(|host| simulator.disk_faults(host).set_free(Some(free)));
             sleep(lasts).await;
             hosts().for_each(|host| simulator.disk_faults(host).set_free(Some(FREE_BYTES)));
-            cluster.was_full.set(true);
+            cluster.backups_may_miss.set(true);
         }
         Fault::DiskError => {
             let bytes = random.index(600);
