@@ -202,9 +202,8 @@ async fn new_writes_overtake_filling_mirrors(scene: Scene<'_>) -> Result<()> {
     let (mut size, mut longest) = (200_000, Duration::ZERO);
     while left(&scene.json("dc-b", "dc list").await) > 0 {
         size += 1;
-        scene.put("dc-a", &format!("new/{size}"), size).await?;
-        let began = scene.now();
-        scene.run("dc-a", "replication wait --in dc-c --from dc-a").await?;
+        let (key, began) = (format!("new/{size}"), scene.now());
+        scene.call("dc-a", put(&key, size).header("x-meridian-ack", "remote"), 200).await?;
         longest = longest.max(scene.now() - began);
         ensure!(scene.now() < Duration::from_secs(600), "the older data is never copied");
     }
@@ -212,6 +211,7 @@ async fn new_writes_overtake_filling_mirrors(scene: Scene<'_>) -> Result<()> {
     ensure!(size > 200_005 && longest < Duration::from_secs(10), "a new write has lagged by {longest:?}");
     scene.kill("dc-a,dc-b").await?;
     scene.expect_all("dc-c", "old", 1_000_000..1_000_040).await?;
+    scene.expect_all("dc-c", "new", 200_001..size + 1).await?;
     scene.start("dc-a,dc-b");
     Ok(())
 }
