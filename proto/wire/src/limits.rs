@@ -55,7 +55,7 @@ mod tests {
              VolumeInfo.filling_in NodeVolumesReply.lags NodeVolumesReply.changes NodeChanges.lags StatusReply.sources \
              StatusReply.heads StatusReply.mirrored_to StatusReply.bytes_to_mirror RebuildStatus.missing \
              MissingVolumes.mirrors SourceStatus.durable SourceStatus.applied WriteFreezeReply.positions \
-             WriteFreezeReply.applied",
+             WriteFreezeReply.applied OwedMirrorsReply.owed",
         ),
         (
             "a page",
