@@ -127,7 +127,7 @@ impl Apply<'_, '_> {
         Ok(())
     }
 
-    /// Records that a key has lost its history, all of which was logged up to `floor`.
+    /// Records that a key or one of its rows has lost its history, all of which was logged up to `floor`.
     pub(super) fn note_history_ended(&mut self, bucket: BucketId, floor: Timestamp) -> Result<(), MachineError> {
         let row = &mut self.changes_of(bucket)?.row;
         row.standing = row.standing.max(floor.min(row.newest));

@@ -239,6 +239,10 @@ impl Apply<'_, '_> {
                 self.view.delete(row_keys::change(&keys::object_row(bucket, key, version), logged));
             }
             HistoryEdit::Clear { version, through, only, additions } => {
+                // The head may end in a later garbage collection, whose floor is lower if it is that of a new leader.
+                if self.level() != FeatureLevel::FIRST {
+                    self.note_history_ended(bucket, through)?;
+                }
                 let row = keys::object_row(bucket, key, version);
                 if let Some(logged) = only
                     && self.head_of(name)?.additions == additions

@@ -182,6 +182,17 @@ fn needles_that_could_not_be_deleted_are_freed_again() {
 }
 
 #[test]
+fn a_row_is_within_the_bound_although_its_head_ends_at_an_earlier_floor() {
+    let mut group = after([put("a", 1), put("a", 2)]);
+    reclaim(&mut group, &protection(9, &[1]), ms(9));
+    let cleared = collections(&group, &protection(9, &[]), ms(9)).into_steps();
+    commit(&mut group, cleared);
+    // A new leader does not know yet what has been read.
+    assert_eq!(collection(&mut group, &protection(9, &[]), Timestamp::ZERO).0, needles(&[1]));
+    assert_eq!((history_rows(&group), crate::recount::wrong_index(&group.kv).unwrap()), (0, None));
+}
+
+#[test]
 fn a_kept_loser_keeps_the_needles_that_it_shares() {
     let mut body = ObjectBody { chunks: vec![chunk(1, 1), chunk(2, 1)], ..body(2) };
     body.mark_shared();
