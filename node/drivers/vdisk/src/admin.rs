@@ -64,11 +64,15 @@ impl Admin {
     /// Like `restore`. With `no_snapshot`, the present is not kept for an undo.
     pub async fn restore_with(&self, disk: &str, snapshot: &str, no_snapshot: bool) -> Result<Vdisk, AdminError> {
         let with = |if_generation| RestoreVdisk { snapshot: snapshot.to_owned(), no_snapshot, if_generation };
+        let mut before = Some(self.show(disk).await?);
         loop {
-            let restored =
-                self.begin_generation(disk, None, |once, seen| once.restore_vdisk(disk, &with(seen))).await?;
-            if restored.state != VdiskState::Restoring {
-                return Ok(restored);
+            let first = before.take();
+            let seen = first.as_ref().map(|it| it.generation);
+            match self.begin_generation(disk, seen, |once, seen| once.restore_vdisk(disk, &with(seen))).await {
+                // The first response may report how an earlier attempt has failed. The node has then begun a new one.
+                Err(error) if !error.is_transient() && first.is_some_and(|it| it.state == VdiskState::Restoring) => {}
+                Ok(restored) if restored.state == VdiskState::Restoring => {}
+                ended => return ended,
             }
             sleep(REPEAT_AFTER).await;
         }
