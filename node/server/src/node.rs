@@ -19,6 +19,7 @@ mod introductions;
 mod joining;
 mod listeners;
 mod map_changes;
+mod missed_nodes;
 mod named_code;
 mod new_nodes;
 mod old_disk;

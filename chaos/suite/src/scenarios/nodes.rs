@@ -33,6 +33,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(blob_deletes_while_an_inherited_mirror_moves, shape(2, 3)),
         scenario!(replacement_of_a_node_that_has_just_died, shape(1, 3)),
         scenario!(replacement_of_a_node_that_has_just_started, shape(1, 3)),
+        scenario!(replacement_leads_while_a_node_is_cut_off, shape(1, 5).auto()),
         scenario!(blobs_at_a_node_that_is_cut_off, shape(1, 3)),
         scenario!(dead_node_with_a_mirror, small_volumes, LostCopyCounted),
         scenario!(node_lost_after_a_seal_without_the_other_replica, shape(1, 3), LostTailAwaited),
@@ -61,6 +62,20 @@ async fn addition_is_repeated_after_its_registration(scene: Scene<'_>) -> Result
     std::fs::write("cluster/ready.json", ready)?;
     scene.run("dc-a", "node add dc-a-4").await?;
     scene.adopt_new_nodes()
+}
+
+/// The node that returns has never heard of the leader of the control group, and so refuses its calls.
+async fn replacement_leads_while_a_node_is_cut_off(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    let cut = scene.cut_off(&scene.at("dc-a-2"))?;
+    scene.run("dc-a-3", "node replace dc-a-1 dc-a-6").await?;
+    scene.adopt_new_nodes()?;
+    pass(40).await;
+    scene.heal_links(cut)?;
+    scene.run("dc-a-3", "node remove dc-a-1").await?;
+    scene.retire(&scene.at("dc-a-1")).await?;
+    let shown = async || scene.json("dc-a-2", "node list").await.to_string();
+    scene.until(shown, |nodes| nodes.contains("dc-a-6")).await.map(drop)
 }
 
 /// The ready file still names the removed node.

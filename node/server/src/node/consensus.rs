@@ -39,6 +39,7 @@ use crate::node::founding::Founding;
 use crate::node::introductions::Introducer;
 use crate::node::listeners::{NodeListeners, unbindable, unusable_identity};
 use crate::node::map_changes::{MapChanges, Seen};
+use crate::node::missed_nodes::MissedNodes;
 use crate::node::recovery::{self, Survivor};
 use crate::node::replication::{ReplicationParts, local_node, maintenance_config, replication_config};
 use crate::node::storage::Storage;
@@ -260,6 +261,7 @@ impl Consensus {
             replication,
             identity,
             founding: self.founding.clone(),
+            missed: MissedNodes::new(local_node(&self.introducer.config)),
             seen: Seen::nothing(&self.control),
         }
     }

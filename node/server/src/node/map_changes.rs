@@ -27,6 +27,7 @@ use crate::cluster_map::ClusterMap;
 use crate::identity::Identity;
 use crate::links::DatacenterLinks;
 use crate::node::founding::Founding;
+use crate::node::missed_nodes::MissedNodes;
 use crate::node::replication::{peer_datacenter, peer_node};
 use crate::secrets::SecretExchange;
 
@@ -45,6 +46,7 @@ pub(super) struct MapChanges {
     pub replication: Replication,
     pub identity: Arc<Mutex<Identity>>,
     pub founding: Founding,
+    pub missed: MissedNodes,
     pub seen: Seen,
 }
 
@@ -73,7 +75,9 @@ impl Worker for MapChanges {
         // knows.
         let has_datacenters =
             self.learn_datacenters() | self.map.learn_datacenters(self.replication.peers.reported_members());
-        let maps = self.control.newer_maps(|datacenter| self.map.version(datacenter));
+        let mut maps = self.control.newer_maps(|datacenter| self.map.version(datacenter));
+        let nodes = self.map.started().into_iter().collect();
+        maps.extend(self.missed.map_of_another(self.control.is_led(), nodes, &self.links).await);
         if self.map.learn(maps) | has_datacenters | std::mem::take(&mut self.seen.is_first) {
             self.take_over().await.map_err(|error| format!("{error:#}"))?;
         }
