@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 
 use crate::error::reason_of;
 use crate::local::Local;
-use crate::peers::Peers;
+use crate::peers::{Peers, Source};
 
 /// Time between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
@@ -40,6 +40,9 @@ const REPORT_AHEAD_MS_MAX: u64 = 60_000;
 /// The maximum number of commands for one partition in one round. The remaining work waits for the next round, so that
 /// writes are not delayed.
 const COMMANDS_IN_ROUND_MAX: u32 = 8;
+/// For so long after its start, a node that has an older feature level in force asks for the levels this often.
+const LEVEL_HURRY_TIME: Duration = Duration::from_secs(30);
+const LEVEL_HURRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The stable times and the feature level of the cluster, as far as this node knows.
 pub struct Stable {
@@ -148,6 +151,11 @@ impl Stable {
         own_report: impl Fn(u64) -> Arc<StatusReply> + Send + Sync + 'static,
     ) {
         let (stable, own_report) = (Arc::clone(self), Arc::new(own_report));
+        let starting = Arc::clone(self);
+        workers.run("feature level", |_| async move {
+            // The rounds go on with this work.
+            let _ = tokio::time::timeout(LEVEL_HURRY_TIME, starting.await_newest_level()).await;
+        });
         workers.every("stable times", ROUND_INTERVAL, move || {
             let (stable, own_report) = (Arc::clone(&stable), Arc::clone(&own_report));
             async move {
@@ -155,6 +163,33 @@ impl Stable {
                 Ok(())
             }
         });
+    }
+
+    /// The first clients of a new cluster must not wait for a round, because their buckets would get the formats of the
+    /// first level, which can't keep two owners apart (`no-shared-name`).
+    async fn await_newest_level(&self) {
+        while self.local.meta.feature_level() < FeatureLevel::NEWEST {
+            if self.local.control.feature_level() >= FeatureLevel::NEWEST {
+                join_all(self.peers.sources().all().iter().map(|source| self.report_of(source, 0))).await;
+                if let Ok(known) = self.local.meta.query(PartitionId::CATALOG, query::Datacenters {}).await {
+                    self.raise_feature_level(known.iter().filter(|row| row.state.takes_part()).map(|row| row.id));
+                }
+            }
+            tokio::time::sleep(LEVEL_HURRY_INTERVAL).await;
+        }
+    }
+
+    /// Requests the report of a member, and notes its feature level.
+    async fn report_of(&self, source: &Source, age_ms_max: u32) -> Result<StatusReply, tonic::Status> {
+        // The reported progress is committed, so it is the same on every node of a datacenter. One node's report is
+        // therefore enough.
+        let caller = self.local.caller();
+        let request = StatusRequest { caller, node_only: true, age_ms_max, ..StatusRequest::default() };
+        let mut client = source.client();
+        let reply = call(REPORT_DEADLINE, request, |request| async move { client.status(request).await }).await?;
+        let level = u16::try_from(reply.feature_level).unwrap_or(u16::MAX);
+        self.feature_levels.lock().insert(source.id(), FeatureLevel(level));
+        Ok(reply)
     }
 
     async fn round(&self, own_report: &OwnReport) {
@@ -170,17 +205,8 @@ type OwnReport = dyn Fn(u64) -> Arc<StatusReply> + Send + Sync;
 
 async fn follow_members(stable: &Stable, own_report: &OwnReport) {
     let requests = stable.peers.sources().all().into_iter().map(|source| async move {
-        // The reported progress is committed, so it is the same on every node of a datacenter. One node's report is
-        // therefore enough.
-        let request = StatusRequest {
-            caller: stable.local.caller(),
-            node_only: true,
-            age_ms_max: REPORT_AGE_MS_MAX,
-            ..StatusRequest::default()
-        };
-        let mut client = source.client();
         let began = Instant::now();
-        let reply = call(REPORT_DEADLINE, request, |request| async move { client.status(request).await }).await;
+        let reply = stable.report_of(&source, REPORT_AGE_MS_MAX).await;
         if reply.is_ok() {
             source.round_trip_ms.store(began.elapsed().as_millis() as u32, Ordering::Relaxed);
             stable.responses.responded(source.id(), stable.local.monotonic_ms());
@@ -210,8 +236,6 @@ async fn follow_members(stable: &Stable, own_report: &OwnReport) {
                 if Timestamp::from_raw(reply.stamped_through) > plausible_through {
                     reply.stamped_through = 0;
                 }
-                let level = u16::try_from(reply.feature_level).unwrap_or(u16::MAX);
-                stable.feature_levels.lock().insert(member, FeatureLevel(level));
                 reports.push(member_report(member, &reply));
             }
             Err(status) => tracing::debug!(%member, reason = reason_of(&status), "a member did not respond"),
