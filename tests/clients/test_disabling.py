@@ -114,6 +114,20 @@ def test_every_credential_ends_and_only_the_named_ones_return(nodes):
     assert working(nodes, {"old": credentials["role"], "new": assumed(), "app": credentials["app"]}) == {"new", "app"}
 
 
+def test_a_session_does_not_pass_to_the_next_user_of_a_name(nodes):
+    keys = ("KEYOFBOB", "the-secret-of-bob")
+    given = ("--access-key", keys[0], "--secret-key", keys[1])
+    nodes.cli("user", "create", "bob", *given)
+    old = session(nodes.client("sts", keys=keys).get_session_token())
+    nodes.client(keys=old).list_buckets()
+    nodes.cli("user", "delete", "bob")
+    nodes.cli("user", "create", "former-bob", *given)
+    nodes.cli("user", "create", "bob")
+    with pytest.raises(ClientError) as refusal:
+        nodes.client(keys=old).list_buckets()
+    assert refusal.value.response["ResponseMetadata"]["HTTPStatusCode"] in (400, 403)
+
+
 def test_a_slow_write_of_a_disabled_administrator_to_the_file_api_is_refused(nodes):
     made = json.loads(nodes.cli("user", "create", "deputy", "--admin", "--json"))
     nodes.client().create_bucket(Bucket="files")

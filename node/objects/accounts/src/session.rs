@@ -22,6 +22,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use meridian_boxed::boxed;
 use meridian_env::entropy;
 use meridian_index::MemberKind;
+use meridian_index::present;
 use meridian_index::query::{self, Rights};
 use meridian_rows::ObjectError;
 use meridian_sigv4::{ClusterKey, KeyVersion, NONCE_LENGTH, Purpose, SecretKey};
@@ -206,8 +207,12 @@ impl Accounts {
         };
         let is_wanted = |rights: &Rights| {
             let standings = Standings::of(rights);
-            // The session of a user ends with its source key.
-            let is_admitted = kind == MemberKind::User || standings.admit_member(&rights.user);
+            // The session of a user ends with its source key. That key also shows that the name still means this user.
+            let has_key = |source: &SourceKey| present(&rights.user.access_keys).any(|it| it.0 == source.access_key);
+            let is_admitted = match kind {
+                MemberKind::User => claims.source.as_ref().is_none_or(has_key),
+                _ => standings.admit_member(&rights.user),
+            };
             rights.user.profile.kind == kind
                 && self.has_its_account(rights)
                 && is_admitted
