@@ -48,7 +48,7 @@ pub use machine::{Lacking, skipped};
 pub use open_loop::{OpenLoop, Served};
 pub use ports::PortRange;
 pub use random::Random;
-pub use replication::{Exposure, Lag, ReplicationScreen, command_at};
+pub use replication::{Exposure, Lag, ReplicationScreen, bucket_id, command_at};
 pub use rest::Rest;
 pub use s3::{HttpResponse, S3, object_path};
 pub use slow_clients::{SlowClients, SlowRequest};

@@ -132,3 +132,15 @@ pub async fn command_at(cluster: &Cluster, via: &str, words: &[&str]) -> Result<
     command.env("MERIDIAN_ACCESS_KEY", access_key).env("MERIDIAN_SECRET_KEY", secret_key);
     command.output().await.context("run meridian")
 }
+
+/// The id of a bucket, from which the partitions of its keys follow.
+///
+/// # Errors
+/// The datacenter or node `via` does not show the bucket.
+pub async fn bucket_id(cluster: &Cluster, via: &str, bucket: &str) -> Result<meridian_types::BucketId> {
+    let output = command_at(cluster, via, &["bucket", "show", bucket, "--json"]).await?;
+    let shown: serde_json::Value =
+        serde_json::from_slice(&output.stdout).with_context(|| String::from_utf8_lossy(&output.stderr).into_owned())?;
+    let id = u128::from_str_radix(shown["id"].as_str().context("the id of the bucket")?, 16)?;
+    Ok(meridian_types::BucketId(id.to_be_bytes()))
+}

@@ -2,6 +2,7 @@
 
 mod counts;
 mod forward;
+pub(crate) mod names;
 mod remote;
 pub(crate) mod write_freezes;
 

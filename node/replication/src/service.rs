@@ -30,9 +30,9 @@ use meridian_wire::replication::{
     CloseNodeRequest, CloseReply, CloseRequest, ConflictsReply, ConflictsRequest, CopyPartitionReply,
     CopyPartitionRequest, CountAsEmptyReply, CountAsEmptyRequest, DatacentersReply, DatacentersRequest, DisksReply,
     DisksRequest, ExplainReply, ExplainRequest, HelloReply, HelloRequest, MirrorsRequest, OwedMirrorsReply,
-    OwedMirrorsRequest, PullLogsReply, PullLogsRequest, RemainsRequest, StatusReply, StatusRequest, SweepReply,
-    SweepRequest, VerificationReply, VerificationRequest, VolumesReply, VolumesRequest, WriteFreezeOutcomeReply,
-    WriteFreezeOutcomeRequest, WriteFreezeReply, WriteFreezeRequest,
+    OwedMirrorsRequest, PullLogsReply, PullLogsRequest, RemainsRequest, ReserveNameReply, ReserveNameRequest,
+    StatusReply, StatusRequest, SweepReply, SweepRequest, VerificationReply, VerificationRequest, VolumesReply,
+    VolumesRequest, WriteFreezeOutcomeReply, WriteFreezeOutcomeRequest, WriteFreezeReply, WriteFreezeRequest,
 };
 use meridian_wire::{LocalNode, Members, Parts, Peer, PeerCertificates, fields, in_parts};
 use tonic::{Request, Response, Status};
@@ -41,7 +41,7 @@ use crate::driver::Replication;
 use crate::error::ReplicationError;
 use crate::peers::{remains_to_wire, request_id_of};
 use crate::progress::NOT_CLOSED;
-use crate::requests::write_freezes;
+use crate::requests::{names, write_freezes};
 use crate::service::logs::LogServer;
 use crate::service::volume_lists::VolumeLists;
 use crate::status::ConflictQuery;
@@ -374,6 +374,12 @@ impl ReplicationRpc for ReplicationService {
         let outcome = meridian_object::write_freeze_outcome(&local.meta, bucket, attempt).await;
         let outcome = outcome.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(write_freezes::outcome_to_wire(outcome)))
+    }
+
+    async fn reserve_name(&self, request: Request<ReserveNameRequest>) -> Result<Response<ReserveNameReply>, Status> {
+        let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
+        let peer = self.peer(&shown, request.caller.as_ref())?;
+        names::reserve_here(&self.served()?.replication.local, &request, peer.datacenter).await.map(Response::new)
     }
 
     async fn remains(&self, request: Request<RemainsRequest>) -> Result<Response<Parts>, Status> {

@@ -252,7 +252,17 @@ impl BucketId {
         self.0.starts_with(DISK_MARK)
     }
 
-    /// Derives a bucket's id from its name. `deletions` is the number of completed deletions of buckets with this name.
+    /// The id of the bucket that `owner` creates after `turn` deletions of this name (`no-shared-name`).
+    pub fn of_creation(name: &str, turn: u32, owner: &str) -> Self {
+        let mut hasher = blake3::Hasher::new_derive_key("meridian bucket id v2");
+        hasher.update(&turn.to_le_bytes()).update(name.as_bytes()).update(&[0]).update(owner.as_bytes());
+        let mut id = [0; 16];
+        id.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
+        Self(id)
+    }
+
+    /// The id of a fork, or of a bucket of feature level 1. `deletions` is the number of completed deletions of buckets
+    /// with this name.
     pub fn derive(name: &crate::BucketName, deletions: u32) -> Self {
         let mut hasher = blake3::Hasher::new_derive_key("meridian bucket id v1");
         hasher.update(&deletions.to_le_bytes());
@@ -334,6 +344,7 @@ mod tests {
         let name = "photos".parse().unwrap();
         assert_eq!(BucketId::derive(&name, 0).to_string(), "fe4bcd3cb83aa45575446b61a83bb6da");
         assert_ne!(BucketId::derive(&name, 0), BucketId::derive(&name, 1));
+        assert_eq!(BucketId::of_creation("photos", 1, "ann").to_string(), "d095f21b60637b397d396a1ec5ebeb6d");
     }
 
     #[test]

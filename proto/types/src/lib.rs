@@ -34,7 +34,9 @@ pub use layout::{
     Coding, Layout, LayoutId, LayoutRecord, LayoutRule, ParseRatioError, PlacedLayout, Ratio, Remnant, RemoteDamage,
     RemoteObjects, RemotePlace, RetiredLayout, SEGMENTS_MAX, Scope, Segment, SegmentPlace,
 };
-pub use names::{BucketName, DatacenterName, NameError, NodeName, ObjectKey};
+pub use names::{
+    BucketName, DatacenterName, NameError, NodeName, ObjectKey, TAKEN_STEM_LENGTH_MAX, aside_name, is_aside_name,
+};
 pub use placement::partition_of;
 pub use plant::Planted;
 pub use position::{EntryHash, LogPosition, Sequence};

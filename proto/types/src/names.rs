@@ -107,6 +107,21 @@ const FORK_STEM_LENGTH_MAX: usize = 20;
 /// The bucket of a disk has a short name, so that a snapshot's name of 45 characters fits after it.
 const DISK_PREFIX: &str = "d--";
 const DISK_DIGITS: usize = 10;
+const TAKEN_INFIX: &str = "--taken-";
+const TAKEN_DIGITS: usize = 12;
+/// So many characters of a bucket's name fit before that infix and its digits.
+pub const TAKEN_STEM_LENGTH_MAX: usize = 63 - TAKEN_INFIX.len() - TAKEN_DIGITS;
+
+/// The name of a bucket or a user whose own name another owner has taken (`no-shared-name`).
+pub fn aside_name(stem: &str, digest: &[u8; 16]) -> String {
+    format!("{stem}{TAKEN_INFIX}{}", hex::encode(&digest[..TAKEN_DIGITS / 2]))
+}
+
+/// Whether `aside_name` can make this name. No client may create it.
+pub fn is_aside_name(name: &str) -> bool {
+    let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    name.rsplit_once(TAKEN_INFIX).is_some_and(|(_, end)| end.len() == TAKEN_DIGITS && end.bytes().all(is_digit))
+}
 
 impl BucketName {
     /// The bucket and the moment, if the name has the form `BUCKET--at-MOMENT`.
@@ -120,6 +135,7 @@ impl BucketName {
             .into_iter()
             .find(|part| self.0.contains(part))
             .or(self.is_of_vdisk().then_some(DISK_PREFIX))
+            .or(is_aside_name(&self.0).then_some(TAKEN_INFIX))
     }
 
     /// The unique name of the bucket of a virtual disk: 48 bits in base 32.
@@ -192,6 +208,13 @@ mod tests {
         for bad in ["A", "..", "ab", "1.2.3.4", "-ab", "ab-", "a..b", "a_b", "Abc", "a".repeat(64).as_str(), ""] {
             assert!(bad.parse::<BucketName>().is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn only_the_exact_form_of_an_aside_name_is_reserved() {
+        let reserved = |name: &str| name.parse::<BucketName>().unwrap().reserved_part();
+        assert_eq!(reserved(&aside_name(&"a".repeat(TAKEN_STEM_LENGTH_MAX), &[0xab; 16])), Some("--taken-"));
+        assert_eq!(["photos--taken-2020", "photos--taken-in-the-spring"].map(reserved), [None, None]);
     }
 
     #[test]

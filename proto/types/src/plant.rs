@@ -302,6 +302,10 @@ pub enum Planted {
     LateWriteNotListed,
     /// The partitions of a home that was taken over go on accepting writes (old-home-steps-down).
     OldHomeStays,
+    /// Buckets and users that two owners create under one name become one (`no-shared-name`).
+    OwnersMerged,
+    /// A creator does not wait while another datacenter has reserved the name (`creators-ask-first`).
+    ReservationIgnored,
     /// The delete of an inherited key leaves a tombstone, which hides nothing (`forks-hide-what-they-delete`).
     ForkDeleteLeavesNoMarker,
     /// A fork releases its parent while its own snapshots or forks still inherit (`forks-keep-their-parents`).
@@ -450,6 +454,8 @@ impl Planted {
         Planted::UnseenSnapshotLockIgnored,
         Planted::LateWriteNotListed,
         Planted::OldHomeStays,
+        Planted::OwnersMerged,
+        Planted::ReservationIgnored,
         Planted::ForkDeleteLeavesNoMarker,
         Planted::ParentReleasedEarly,
         Planted::LostSnapshotServed,

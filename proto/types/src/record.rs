@@ -89,6 +89,7 @@ pub enum RecordKind {
     SweepMarks = 194,
     KnownCluster = 210,
     SecondStore = 211,
+    ReservationsRow = 212,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -11,8 +11,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use meridian_tests::{Cluster, ClusterOptions, S3, Shape, set_number, set_timing, wait_until};
-use meridian_types::{BucketId, partition_of};
+use meridian_tests::{Cluster, ClusterOptions, S3, Shape, bucket_id, set_number, set_timing, wait_until};
+use meridian_types::partition_of;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -206,8 +206,9 @@ async fn check_what_is_left(cluster: &Cluster, written: &Written, report: &Value
     let bytes_until = report["bytes_until_ms"].as_u64().unwrap_or(u64::MAX);
     let partitions = report["partitions"].as_array().context("partitions")?;
     let (s3, mut gone) = (cluster.s3("dc-a-1"), 0);
+    let (single, pairs) = (bucket_id(cluster, "dc-a-1", BUCKET).await?, bucket_id(cluster, "dc-a-1", PAIRS).await?);
     for Write { bucket, key, at } in written {
-        let id = BucketId::derive(&bucket.parse()?, 0);
+        let id = if *bucket == BUCKET { single } else { pairs };
         let partition = partition_of(id, &key.parse()?, PARTITIONS).to_string();
         let row = partitions.iter().find(|row| row["partition"] == partition.as_str()).context("a partition")?;
         let until = row["complete_until_ms"].as_u64().context("a time")?.min(bytes_until);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use http::Method;
 use meridian_tests::{
-    ALL, CONVERGE_DEADLINE, Cluster, ClusterOptions, NOTICE_DEADLINE, ReplicationScreen, Shape, command_at,
+    ALL, CONVERGE_DEADLINE, Cluster, ClusterOptions, NOTICE_DEADLINE, ReplicationScreen, Shape, bucket_id, command_at,
     describing_body, replicate, volumes, wait_until,
 };
 use meridian_types::{BucketId, PartitionId, partition_of};
@@ -151,9 +151,8 @@ async fn a_restored_datacenter_fetches_the_rest_of_a_volume_from_its_mirror() ->
     Ok(())
 }
 
-/// Returns a key of `BUCKET` that starts with `named` and belongs to `partition`.
-fn key_in(partition: u16, partitions: u16, named: &str) -> Result<String> {
-    let bucket = BucketId::derive(&BUCKET.parse()?, 0);
+/// Returns a key of `bucket` that starts with `named` and belongs to `partition`.
+fn key_in(bucket: BucketId, partition: u16, partitions: u16, named: &str) -> Result<String> {
     for number in 0..u16::MAX {
         let key = format!("{named}/{number}");
         if partition_of(bucket, &key.parse()?, partitions) == PartitionId(partition) {
@@ -174,9 +173,10 @@ async fn a_node_refuses_writes_once_a_peer_reveals_that_its_disk_is_old() -> Res
     // All bodies have the same length. The needles (blobs) written after the restore then get the same offsets in a
     // volume as the needles that the restore has removed.
     let body = |of: &str| of.repeat(BLOB_SIZE_BYTES);
-    let forgotten = key_in(0, partitions, "forgotten")?;
-    let alone = [key_in(0, partitions, "alone")?, key_in(1, partitions, "alone")?];
     a.create_bucket(BUCKET).await?;
+    let id = bucket_id(&cluster, "dc-a", BUCKET).await?;
+    let forgotten = key_in(id, 0, partitions, "forgotten")?;
+    let alone = [key_in(id, 0, partitions, "alone")?, key_in(id, 1, partitions, "alone")?];
     a.put(BUCKET, "before", body("b")).await?;
     cluster.wait_replicated("dc-b", &["--from", "dc-a"])?;
     cluster.stop("dc-a")?;

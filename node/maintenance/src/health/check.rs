@@ -57,6 +57,7 @@ kinds! {
     NewTier "new-tier" Warning "protection-is-missing",
     NoFailover "no-failover" Warning "protection-is-missing",
     DatacentersDiffer "datacenters-differ" Warning "datacenters-differ",
+    NameTaken "name-taken" Warning "two-owners-created-one-name",
     LossBudgetExceeded "loss-budget-exceeded" Warning "a-datacenter-is-behind",
     DatacenterRebuilds "datacenter-rebuilds" Error "all-disks-of-a-datacenter-are-lost",
     SecondStore "second-store" Warning "a-node-began-a-second-store",
@@ -89,7 +90,8 @@ impl CheckKind {
 
     /// Whether each datacenter finds it for the whole cluster.
     pub fn is_of_cluster(self) -> bool {
-        matches!(self, Self::NewTier | Self::NoFailover | Self::DataUnreadable | Self::DatacenterRebuilds)
+        use CheckKind::{DataUnreadable, DatacenterRebuilds, NameTaken, NewTier, NoFailover};
+        matches!(self, NewTier | NoFailover | DataUnreadable | DatacenterRebuilds | NameTaken)
     }
 
     /// A check of this kind. Its datacenter is filled in later.

@@ -5,6 +5,7 @@ pub(crate) mod kinds;
 pub(crate) mod merge;
 pub(crate) mod names;
 pub(crate) mod operations;
+pub(crate) mod owned;
 pub(crate) mod row;
 pub(crate) mod sets;
 pub(crate) mod vdisks;

@@ -57,7 +57,7 @@ pub(crate) fn drive_rows(
     Ok((rows, next))
 }
 
-/// The cloud drives in the catalog, including deleted ones whose name is not in use again.
+/// The cloud drives in the catalog, including the deleted ones that still have a row.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

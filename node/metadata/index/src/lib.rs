@@ -23,6 +23,7 @@ mod comparison;
 mod conflicts;
 #[cfg(test)]
 mod convergence_tests;
+mod creations;
 mod drives;
 mod error;
 mod events;
@@ -43,6 +44,7 @@ mod record;
 mod recount;
 mod recovery;
 mod renames;
+mod reservations;
 mod restores;
 mod scans;
 mod sizes;
@@ -65,6 +67,7 @@ pub use buckets::kinds::Having;
 pub use buckets::kinds::{BaseKind, BucketKind, Capability, KindTraits, is_bookkeeping};
 pub use buckets::merge::{BucketMerge, LostSetting, merge_bucket};
 pub use buckets::operations::{BucketOperation, BucketOutcome};
+pub use buckets::owned::next_bucket_id;
 pub use buckets::row::BucketHome;
 pub use buckets::row::{
     BucketRow, BucketSettings, BucketState, DefaultRetention, DocumentKind, ObjectLock, SettingChange, SettingName,
@@ -85,6 +88,7 @@ pub use comparison::{
     encode_corrections, respond as respond_to_comparison,
 };
 pub use conflicts::{ConflictRow, LostWrite};
+pub use creations::Creation;
 pub use drives::row::DriveStep;
 pub use drives::{DriveRow, drives};
 pub use error::IndexError;
@@ -140,6 +144,7 @@ pub use recovery::operations::RecoveryOperation;
 pub use renames::moves::{DecisionRow, MoveDecision, MoveName, MovedRow, PreparedCopy, PreparedMove, PreparedRow};
 pub use renames::old_names::{OldName, OpenRename, RemovedName, RenameRow};
 pub use renames::operations::{MoveOutcome, RenameOperation};
+pub use reservations::{NameHolder, NameUse, RESERVATION_MS, UniqueName};
 pub use restores::operations::{RestoreOperation, RestoreOutcome};
 pub use restores::row::{
     RESTORE_START_MS_MAX, RestoreContent, RestoreJob, RestorePhase, RestoreProgress, RestoreWrite,

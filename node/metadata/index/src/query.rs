@@ -30,7 +30,7 @@ pub use kinds::{
     UndecodableVersions, Upload, Uploads, UsedIn, UsedNeedles, UsedOf, User, UserChanges, Users, WholeThrough,
     WriteFreeze,
 };
-pub use kinds::{TotalUsage, UsageOf};
+pub use kinds::{SetAside, TotalUsage, UsageOf, UseOfName};
 
 pub use crate::history::Which;
 pub use kinds::{BackedUp, BacklogOfBackup, BackupEntries, MayFollowLoss};

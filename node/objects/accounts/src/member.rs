@@ -3,7 +3,7 @@
 //!
 //! Checking permissions and handling IAM's formats is left to the S3 gateway. Invariants: a member's row is stored
 //! under its unique id, which is never reused. The member's name is unique among the account's members of the same
-//! kind, ignoring case. That uniqueness is checked only against the rows that this datacenter has.
+//! kind, ignoring case, unless two datacenters create it during a cut.
 
 use meridian_boxed::boxed;
 use meridian_env::entropy;

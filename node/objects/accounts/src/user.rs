@@ -18,7 +18,7 @@ use meridian_index::{
 };
 use meridian_rows::{ObjectError, unexpected};
 use meridian_sigv4::{NONCE_LENGTH, Purpose};
-use meridian_types::{PartitionId, Timestamp};
+use meridian_types::{PartitionId, Timestamp, is_aside_name};
 
 use crate::accounts::Accounts;
 use crate::disabling::Standings;
@@ -87,6 +87,9 @@ impl Accounts {
         });
         for (argument, text) in [("name", &new.name), ("id", &id)] {
             check_text(argument, text)?;
+        }
+        if is_aside_name(&new.name) {
+            return Err(invalid("name", "the ending `--taken-` with twelve digits is reserved: choose another name"));
         }
         if new.name == ADMINISTRATOR || id == ADMINISTRATOR || id == self.administrator().id {
             return Err(ObjectError::UserRefused { name: new.name, refusal: UserRefusal::Exists });

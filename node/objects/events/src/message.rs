@@ -87,6 +87,7 @@ mod tests {
             state: BucketState::Active,
             settings: BucketSettings::default(),
             changes: Default::default(),
+            creation: None,
             artificial: None,
         };
         let event = |kind, version| ObjectEvent {

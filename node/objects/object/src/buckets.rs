@@ -27,7 +27,7 @@ use meridian_boxed::boxed;
 use meridian_control::{Control, ControlError};
 use meridian_index::{
     BucketOperation, BucketOutcome, BucketRange, BucketRow, BucketSettings, DocumentKind, Having, Outcome,
-    SettingChange, WriteFreezeAttempt, queries, query,
+    SettingChange, UserRow, WriteFreezeAttempt, queries, query,
 };
 use meridian_rows::{
     Ack, BudgetOf, ObjectError, RequestTrace, Rows, index_error, meta_error, refusal, require, unexpected,
@@ -155,11 +155,13 @@ impl Buckets {
         }
         let operation = BucketOperation::Create { name: name.clone(), settings, owner: owner.to_owned() };
         let proposed = self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await;
-        let existed = match proposed.outcome? {
-            Outcome::Bucket(BucketOutcome::Created { existed, .. }) => existed,
+        let (id, existed) = match proposed.outcome? {
+            Outcome::Bucket(BucketOutcome::Created { bucket, existed }) => (bucket, existed),
             outcome => return Err(refusal(&outcome, name).unwrap_or_else(|| unexpected("a creation", &outcome))),
         };
         let bucket = self.bucket_row_linearizable(name).await?;
+        // The earlier bucket of another owner may just have arrived.
+        let existed = existed || bucket.id != id;
         if !existed && self.rows.trace().is_of_user() {
             self.announce(&bucket, BucketEvent::Created).await?;
         }
@@ -271,6 +273,16 @@ impl Buckets {
         self.rows.query_noted(PartitionId::CATALOG, query::BucketsWith { settings: settings.to_vec() }).await
     }
 
+    /// Up to `limit` buckets whose name another owner has taken, and the users of which that is true. They are read
+    /// without a quorum if this node has the catalog.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    #[boxed]
+    pub async fn set_aside(&self, limit: usize) -> Result<(Vec<BucketRow>, Vec<UserRow>), ObjectError> {
+        self.rows.meta().query_applied(PartitionId::CATALOG, query::SetAside { limit }).await.map_err(meta_error)
+    }
+
     /// # Errors
     /// `NoSuchBucket`, `Unavailable`.
     pub async fn head_bucket(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
@@ -302,15 +314,13 @@ impl Buckets {
         // be at least as recent as the value.
         let applied = self.rows.meta().applied(PartitionId::CATALOG).map_err(meta_error)?;
         if let Some(row) = self.node.cache.get(applied, name) {
-            self.note_copies(&row);
-            return Ok(row);
+            return self.found(row);
         }
         let view = self.rows.local_view(PartitionId::CATALOG)?;
         match self.if_active(queries::bucket(&view, name).map_err(index_error)?) {
             Some(row) => {
-                self.note_copies(&row);
                 self.node.cache.remember(applied, &row);
-                Ok(row)
+                self.found(row)
             }
             None => self.bucket_row_linearizable(name).await,
         }
@@ -333,17 +343,18 @@ impl Buckets {
     }
 
     fn existing(&self, name: &BucketName, row: Option<BucketRow>) -> Result<Arc<BucketRow>, ObjectError> {
-        let row = self.if_active(row).ok_or_else(|| past_names::missing(name))?;
-        self.note_copies(&row);
-        Ok(row)
+        self.found(self.if_active(row).ok_or_else(|| past_names::missing(name))?)
     }
 
-    /// Tells the request where its writes to this bucket have to arrive, if it may wait for that.
-    fn note_copies(&self, row: &BucketRow) {
-        if self.rows.trace().ack() == Ack::Remote || BudgetOf::bucket(row).is_some() {
-            self.rows.trace().note_copies(self.code_of(row).other_datacenters());
-            self.rows.trace().note_sites(row);
+    /// Binds the request to a bucket that it has looked up by name. Also tells it where its writes to this bucket have
+    /// to arrive, if it may wait for that.
+    fn found(&self, row: Arc<BucketRow>) -> Result<Arc<BucketRow>, ObjectError> {
+        self.rows.trace().bind_bucket(&row)?;
+        if self.rows.trace().ack() == Ack::Remote || BudgetOf::bucket(&row).is_some() {
+            self.rows.trace().note_copies(self.code_of(&row).other_datacenters());
+            self.rows.trace().note_sites(&row);
         }
+        Ok(row)
     }
 
     fn if_active(&self, row: Option<BucketRow>) -> Option<Arc<BucketRow>> {

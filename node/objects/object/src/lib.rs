@@ -81,13 +81,13 @@ pub use meridian_index::{
     UserRefusal, UserRow, VersionId, VersionIdError, Versioning, Wanted, imported_position, is_class_name, present,
 };
 pub use meridian_index::{
-    BucketKind, Capability, Fork, HoldId, HoldKind, HoldRow, Moment, RESCUE_PREFIX, Schedule, VdiskBucket, VdiskLabel,
-    VdiskWriter,
+    BucketKind, Capability, Creation, Fork, HoldId, HoldKind, HoldRow, Moment, RESCUE_PREFIX, Schedule, VdiskBucket,
+    VdiskLabel, VdiskWriter,
 };
 pub use meridian_remote::{RemoteSettings, SENDER_HEADER, Traffic as RemoteTraffic};
 pub use meridian_replicator::{LossBudget, RequestKind, Requester, WhenUnreachable, WhenUnreachableError};
 pub use meridian_rows::{
-    ACK_HEADER, AFTER_HEADER, Ack, BudgetEvent, FailedCondition, ForeignBytes, ObjectError, OtherDatacenters,
-    RefusalCode, RequestSender, RequestTrace, VersionName, WRITTEN_HEADER, WriteFreezePosition, WriteFreezeReport,
-    WriteFreezeStep, WrittenPositions, WrittenPositionsError, require,
+    ACK_HEADER, AFTER_HEADER, Ack, BudgetEvent, FailedCondition, ForeignBytes, NAME_WAIT, NameReply, ObjectError,
+    OtherDatacenters, RefusalCode, RequestSender, RequestTrace, VersionName, WRITTEN_HEADER, WriteFreezePosition,
+    WriteFreezeReport, WriteFreezeStep, WrittenPositions, WrittenPositionsError, require, reserve_name,
 };

@@ -1,11 +1,12 @@
 //! The interface through which object operations reach other datacenters. `meridian-replication` implements it. In a
 //! cluster of one datacenter, calls return `Unreachable`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use meridian_chunks::{ForeignChunks, ForeignError};
-use meridian_index::{BucketHome, ChunkRef, WriteFreezeAttempt, WriteFreezeOutcome};
+use meridian_index::{BucketHome, ChunkRef, NameHolder, UniqueName, WriteFreezeAttempt, WriteFreezeOutcome};
 use meridian_replicator::{KnownCopy, OriginCursor};
 use meridian_types::{
     BucketId, CausalToken, DatacenterId, DatacenterName, EntryHash, Fid, Incarnation, LogPosition, PartitionId,
@@ -116,6 +117,12 @@ pub trait OtherDatacenters: Send + Sync {
         attempt: WriteFreezeAttempt,
     ) -> Result<WriteFreezeOutcome, ForeignError>;
 
+    /// Calls `reserve_name` in the other members that can be reached, and returns the replies that come within
+    /// `NAME_WAIT`.
+    async fn reserve_name(&self, _name: &UniqueName, _turn: u32) -> BTreeMap<DatacenterId, NameReply> {
+        BTreeMap::new()
+    }
+
     /// The time against which reclaim measures windows (`holds-arrive-first`), or an earlier one.
     fn holds_arrived(&self) -> Timestamp;
 
@@ -140,6 +147,17 @@ pub trait OtherDatacenters: Send + Sync {
     fn others_count(&self) -> usize {
         self.members().len()
     }
+}
+
+/// How long a creator waits for a datacenter to reserve a name.
+pub const NAME_WAIT: Duration = Duration::from_secs(2);
+
+/// What a datacenter says about a name that is to be created (`creators-ask-first`).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NameReply {
+    pub holder: Option<NameHolder>,
+    /// It has reserved the name for another datacenter.
+    pub is_blocked: bool,
 }
 
 /// A step of an attempt's write freeze.

@@ -17,10 +17,12 @@ pub use authorized_read::AuthorizedRead;
 pub use error::{ObjectError, index_error, meta_error, refusal, require, unexpected};
 pub use expiring::{EXPIRY_METADATA, expires_unix_ms, expiry_in};
 pub use foreign::{
-    BudgetEvent, ForeignBytes, OtherDatacenters, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep,
+    BudgetEvent, ForeignBytes, NAME_WAIT, NameReply, OtherDatacenters, WriteFreezePosition, WriteFreezeReport,
+    WriteFreezeStep,
 };
 pub use refusals::{FailedCondition, RefusalCode};
 pub use request_trace::{ACK_HEADER, AFTER_HEADER, Ack, BudgetOf, RequestSender, RequestTrace, Written};
+pub use rows::names::reserve_name;
 pub use rows::propose::Proposed;
 pub use rows::{Rows, on_blocking_thread};
 pub use version_name::VersionName;

@@ -63,6 +63,8 @@ struct Record {
     positions: Option<WrittenPositions>,
     /// The objects on which the authorisation of the request depends: its target and its source.
     authorized: Vec<AuthorizedRead>,
+    /// The bucket that the request has first found under each name.
+    buckets: Vec<(BucketName, BucketId)>,
     requester: Option<Box<Requester>>,
     generation: Option<u64>,
     file: Option<String>,
@@ -178,6 +180,21 @@ impl RequestTrace {
 
     pub fn note_authorized(&self, read: AuthorizedRead) {
         self.record(|record| record.authorized.push(read));
+    }
+
+    /// Binds the request to the bucket that it has found under a name (`served-as-authorised`).
+    ///
+    /// # Errors
+    /// `Busy` if it has found another bucket under that name before, for which it may have been authorised.
+    pub fn bind_bucket(&self, row: &BucketRow) -> Result<(), ObjectError> {
+        let Some(trace) = &self.0 else { return Ok(()) };
+        let buckets = &mut trace.record.lock().buckets;
+        match buckets.iter().find(|(name, _)| *name == row.name) {
+            Some((_, id)) if *id != row.id => return Err(ObjectError::Busy("another bucket has got this name")),
+            Some(_) => {}
+            None => buckets.push((row.name.clone(), row.id)),
+        }
+        Ok(())
     }
 
     /// Whether the authorisation of the request depends on an object.

@@ -2,6 +2,7 @@
 
 mod file_ids;
 mod locks;
+pub(crate) mod names;
 pub(crate) mod propose;
 mod small_bodies;
 

@@ -7,7 +7,7 @@
 
 pub(crate) mod needle_deletes;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +17,10 @@ use bytes::{Buf, Bytes};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use http::StatusCode;
-use meridian_index::{ChunkRef, WriteFreezeAttempt, WriteFreezeOutcome};
+use meridian_index::{ChunkRef, UniqueName, WriteFreezeAttempt, WriteFreezeOutcome};
 use meridian_object::{
-    BudgetEvent, ForeignBytes, ForeignChunks, ForeignError, OtherDatacenters, WriteFreezePosition, WriteFreezeReport,
-    WriteFreezeStep,
+    BudgetEvent, ForeignBytes, ForeignChunks, ForeignError, NameReply, OtherDatacenters, WriteFreezePosition,
+    WriteFreezeReport, WriteFreezeStep,
 };
 use meridian_replicas::{PeerClient, PeerError};
 use meridian_replicator::KnownCopy;
@@ -35,7 +35,7 @@ use crate::full_copy::FullCopy;
 use crate::local::Local;
 use crate::peers::{LaneState, Link, PREFIX_LENGTH_SIZE, Peers, Sibling, Source, is_prefix, needle_path, prefix_path};
 use crate::progress::{Lags, Progress, Stable, Waits, Watermarks};
-use crate::requests::{RequestCounts, write_freezes};
+use crate::requests::{RequestCounts, names, write_freezes};
 
 /// Deadline of one request for bytes that another node stores. A request reads at most one chunk of an object (4 MiB).
 const FETCH_DEADLINE: Duration = Duration::from_secs(20);
@@ -335,6 +335,13 @@ impl OtherDatacenters for Remote {
         let reply = call(deadline, request, |request| async move { client.fence_outcome(request).await }).await;
         let outcome = reply.and_then(|reply| Ok(write_freezes::outcome_from_wire(&reply)?));
         outcome.map_err(|status| unreachable(source.peer.name.to_string(), reason_of(&status)))
+    }
+
+    async fn reserve_name(&self, name: &UniqueName, turn: u32) -> BTreeMap<DatacenterId, NameReply> {
+        let sources = self.peers.sources().all();
+        let calls = sources.iter().map(|source| names::reserve_at(&self.local, source, name, turn));
+        let replies = futures::future::join_all(calls).await;
+        sources.iter().zip(replies).filter_map(|(source, reply)| Some((source.id(), reply?))).collect()
     }
 
     fn members(&self) -> Vec<(DatacenterId, DatacenterName)> {

@@ -102,6 +102,7 @@ mod tests {
             state: BucketState::Active,
             settings: BucketSettings::default(),
             changes: Default::default(),
+            creation: None,
             artificial: None,
         }
     }

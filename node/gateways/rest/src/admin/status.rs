@@ -1,6 +1,7 @@
 //! The state of the responding node and of its datacenter, for `meridian status`.
 
 mod checks;
+mod names;
 mod site;
 mod watch;
 
@@ -95,13 +96,15 @@ pub(super) async fn examined(state: &AdminState, depth: Depth) -> Status {
             tokio::join!(surveys.groups(), state.replication.inspection.status_with_files());
         (replication, surveys.survey(groups, &files).await)
     };
-    let (mut status, (replication, survey), mut sites, vdisks, events) =
-        tokio::join!(state.view.status(), surveyed, sites, vdisks, events);
+    let taken = tokio::time::timeout(VDISKS_WAIT, names::taken_names(&state.objects));
+    let (mut status, (replication, survey), mut sites, vdisks, events, taken) =
+        tokio::join!(state.view.status(), surveyed, sites, vdisks, events, taken);
     (status.warnings, status.vdisks) = (state.maintenance.conversions.tier_warnings().await, vdisks);
     let (log, event_rules) = (&state.maintenance.health, events.ok().and_then(Result::ok).unwrap_or_default());
     let facts = Facts { status: &status, replication: &replication, event_rules: &event_rules, survey: &survey };
     let SiteHealth { checks, mut notices, .. } = SiteHealth::of(&status, &survey);
     let mut checks = facts.checks(checks);
+    checks.extend(taken.unwrap_or_default());
     let mut reported = Vec::new();
     for other in replication.datacenters.iter().filter(|other| other.name != status.datacenter) {
         let mut site = sites.remove(&other.name).unwrap_or_default();

@@ -106,6 +106,7 @@ async fn creator(state: &AdminState, permit: &Permit) -> Result<String, Refusal>
         state: BucketState::Active,
         settings: Default::default(),
         changes: Default::default(),
+        creation: None,
         artificial: None,
     };
     permit.check(state, &row, "s3:CreateBucket").await?;

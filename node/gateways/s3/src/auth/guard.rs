@@ -615,8 +615,7 @@ impl Guard {
     /// # Errors
     /// `AccessDenied` when the configuration can't be read.
     pub fn bucket_access(&self, row: &BucketRow) -> S3Result<BucketAccess> {
-        let policy = row.settings.document(Setting::Policy);
-        let policy = policy.map(|text| self.policy(&Arc::from(text), DocumentKind::Bucket(row.present_name())));
+        let policy = row.policy().map(|text| self.policy(&Arc::from(text), DocumentKind::Bucket(row.present_name())));
         let counted = |all: Arc<Policy>| {
             if row.kind().traits().has_open_grants { all } else { Arc::new(all.for_named_callers()) }
         };

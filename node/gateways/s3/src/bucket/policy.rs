@@ -25,7 +25,7 @@ impl BucketGateway {
     ) -> S3Result<S3Response<dto::GetBucketPolicyOutput>> {
         let expected = request.input.expected_bucket_owner.as_deref();
         let row = bucket_row(&self.objects, &request.extensions, &request.input.bucket, expected).await?;
-        let policy = row.settings.document(Setting::Policy).ok_or_else(no_policy)?;
+        let policy = &*row.policy().ok_or_else(no_policy)?;
         let known =
             known_principals(&self.objects, &[policy], &row.owner).await.map_err(failed(&request.extensions))?;
         let policy = with_names(policy, &known);
@@ -78,7 +78,7 @@ impl BucketGateway {
     ) -> S3Result<S3Response<dto::GetBucketPolicyStatusOutput>> {
         let expected = request.input.expected_bucket_owner.as_deref();
         let row = bucket_row(&self.objects, &request.extensions, &request.input.bucket, expected).await?;
-        let text = row.settings.document(Setting::Policy).ok_or_else(no_policy)?;
+        let text = &*row.policy().ok_or_else(no_policy)?;
         let policy = Policy::parse(text, DocumentKind::Bucket(row.name.as_str())).ok();
         let is_public = !access_block(&row)?.restrict_public_buckets && policy.is_some_and(|policy| policy.is_public());
         let status = dto::PolicyStatus { is_public: Some(is_public) };

@@ -4,45 +4,55 @@
 //! the bucket's writes in every datacenter with a write freeze (freeze-bucket-everywhere). This module only performs
 //! the last step of the deletion.
 //!
-//! Invariants: a bucket's id derives from its name and the number of earlier deletions of that name
-//! (bucket-id-from-name); a bucket's row is never removed.
+//! Invariants: a bucket's id derives from its name, its creator and the number of earlier deletions of that name
+//! (bucket-id-from-name); every name that a bucket has had keeps a row.
 
 use meridian_types::{BucketId, BucketName, FeatureLevel, Stamp};
 
 use crate::apply::machine::MachineError;
 use crate::apply::{Apply, forks, write_freezes};
-use crate::buckets::merge::{LostSetting, merge_bucket};
+use crate::buckets::merge::{BucketMerge, LostSetting, merge_bucket};
+use crate::buckets::names;
 use crate::buckets::operations::{BucketOperation, BucketOutcome};
+use crate::buckets::owned::next_bucket_id;
 use crate::buckets::row::{BucketRow, BucketSettings, BucketState, SettingChange, SettingStamp, StoredBucket};
 use crate::buckets::write_freezes::WriteFreezeAttempt;
-use crate::buckets::{names, sets};
 use crate::command::{Operation, Outcome, Refusal};
 use crate::conflicts::ConflictRow;
+use crate::creations::{self, Creation};
 use crate::keys;
 use crate::log::mutations::Mutation;
-use crate::record::Row;
 
+/// `frozen` is the id on which all datacenters have agreed, if they were asked.
 pub(super) fn create_bucket(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
-    name: BucketName,
+    (name, frozen): (BucketName, Option<BucketId>),
     settings: BucketSettings,
     owner: String,
 ) -> Result<Outcome, MachineError> {
-    let deletions = match names::bucket(apply.view, &name)? {
-        Some(row) if row.is_active() => {
-            return Ok(Outcome::Bucket(BucketOutcome::Created { bucket: row.id, existed: true }));
-        }
-        Some(row) => row.deletions,
-        None => 0,
+    let before = names::bucket(apply.view, &name)?;
+    let deletions = before.as_ref().map_or(0, |row| row.deletions);
+    let creation = Creation::new(name.as_str(), deletions, owner.clone(), stamp);
+    // The coordinator may know another feature level than this catalog, so it chooses between the two kinds of id. Any
+    // other id means that a bucket of this name was created and deleted since the attempt began.
+    if frozen.is_some_and(|id| id != creation.id() && id != BucketId::derive(&name, deletions)) {
+        return Ok(Outcome::Refused(Refusal::Frozen));
+    }
+    if let Some(row) = before.as_ref().filter(|row| row.is_active()) {
+        return Ok(Outcome::Bucket(BucketOutcome::Created { bucket: row.id, existed: true }));
+    }
+    let id = match settings.has_random_name() {
+        true => settings.bucket_id(&name, deletions),
+        false => Some(frozen.unwrap_or_else(|| next_bucket_id(&name, before.as_ref(), &owner, apply.level()))),
     };
-    // bucket-id-from-name: no other datacenter has to be contacted
-    let Some(id) = settings.bucket_id(&name, deletions) else { return Ok(Outcome::Refused(Refusal::Misdirected)) };
-    let state = BucketState::Active;
+    let Some(id) = id else { return Ok(Outcome::Refused(Refusal::Misdirected)) };
+    let (state, creation) = (BucketState::Active, Some(creation).filter(|creation| creation.id() == id));
     let set = settings.differences(&BucketSettings::default());
     let changes = set.into_iter().map(|name| (name, setting_stamp(apply, stamp))).collect();
-    let (created, updated) = (stamp, stamp);
-    let row = BucketRow { name, id, deletions, created, updated, owner, state, settings, changes, artificial: None };
+    let (created, updated, artificial) = (stamp, stamp, None);
+    let row =
+        BucketRow { name, id, deletions, created, updated, owner, state, settings, changes, creation, artificial };
     change_bucket(apply, row)?;
     Ok(Outcome::Bucket(BucketOutcome::Created { bucket: id, existed: false }))
 }
@@ -99,13 +109,8 @@ pub(super) fn under_write_freeze(
         return Ok(Outcome::Refused(Refusal::Frozen));
     }
     let outcome = match operation {
-        // A bucket of this name may have been created and deleted since the attempt began. The id of the new bucket
-        // would then differ from the frozen id, so refuse to create the bucket.
-        Operation::Bucket(BucketOperation::Create { name, .. }) if next_bucket_id(apply, &name)? != bucket => {
-            Outcome::Refused(Refusal::Frozen)
-        }
         Operation::Bucket(BucketOperation::Create { name, settings, owner }) => {
-            create_bucket(apply, stamp, name, settings, owner)?
+            create_bucket(apply, stamp, (name, Some(bucket)), settings, owner)?
         }
         Operation::Bucket(BucketOperation::Delete { name, bucket: of }) if of == bucket => {
             delete_bucket(apply, stamp, &name, bucket)?
@@ -117,12 +122,6 @@ pub(super) fn under_write_freeze(
     };
     write_freezes::write_freeze(apply, bucket, attempt, false)?;
     Ok(outcome)
-}
-
-/// The id of the active bucket of this name, or of the next bucket to be created with it.
-fn next_bucket_id(apply: &Apply<'_, '_>, name: &BucketName) -> Result<BucketId, MachineError> {
-    let deletions = names::bucket(apply.view, name)?.map_or(0, |row| row.deletions);
-    Ok(BucketId::derive(name, deletions))
 }
 
 fn setting_stamp(apply: &Apply<'_, '_>, stamp: Stamp) -> SettingStamp {
@@ -141,29 +140,27 @@ fn change_bucket(apply: &mut Apply<'_, '_>, mut row: BucketRow) -> Result<(), Ma
     place_bucket(apply, StoredBucket { row, origin, cursors })
 }
 
-/// Merges a bucket row, local or remote. Concurrent creates become one bucket; discarded values are recorded as
-/// conflicts (bucket-id-from-name).
+/// Merges a bucket row, local or remote. Concurrent creates of one owner become one bucket; discarded values are
+/// recorded as conflicts (bucket-id-from-name).
 pub(super) fn place_bucket(apply: &mut Apply<'_, '_>, incoming: StoredBucket) -> Result<(), MachineError> {
-    let existing = names::stored_bucket(apply.view, &incoming.row.name)?;
-    let outcome = merge_bucket(existing.as_ref(), &incoming);
-    let row = &outcome.merged.row;
-    if let Some((winner, lost)) = outcome.lost {
+    if incoming.row.creation.is_none() {
+        // The row is dropped if a later bucket has its name. Its id still shows that it is deleted, so that its write
+        // freezes are recognized as permanent.
+        apply.view.put(keys::bucket_name(incoming.row.id, &incoming.row.name), Vec::new());
+    }
+    let mut outcome = None;
+    creations::place(apply.view, incoming, |existing, incoming| {
+        outcome.insert(merge_bucket(existing, &incoming)).merged.clone()
+    })?;
+    let Some(BucketMerge { merged: StoredBucket { row, .. }, lost, lost_settings }) = outcome else { return Ok(()) };
+    if let Some((winner, lost)) = lost {
         let (name, id, loser) = (lost.name.clone(), lost.id, lost.updated);
         let conflict = ConflictRow::Bucket { name, winner, loser, lost: Box::new(lost) };
         apply.record_conflict(id, "", &conflict)?;
     }
-    for LostSetting { setting, winner, loser } in outcome.lost_settings {
+    for LostSetting { setting, winner, loser } in lost_settings {
         let conflict = ConflictRow::Setting { name: row.name.clone(), setting, winner, loser };
         apply.record_conflict(row.id, &setting.to_string(), &conflict)?;
     }
-    apply.view.put(keys::bucket_name(row.id, &row.name), Vec::new());
-    if incoming.row.id != row.id {
-        // The incoming row belongs to an earlier bucket of this name. This datacenter may never have stored a row
-        // for that bucket, so record its id too. The earlier bucket is then known to be deleted, and its write
-        // freezes are recognized as permanent.
-        apply.view.put(keys::bucket_name(incoming.row.id, &row.name), Vec::new());
-    }
-    sets::index(apply.view, existing.as_ref().map(|stored| &stored.row), row)?;
-    apply.view.put(keys::bucket(&row.name), outcome.merged.to_record());
-    forks::claim_name_of(apply, row)
+    forks::claim_name_of(apply, &row)
 }

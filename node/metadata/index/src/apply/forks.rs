@@ -40,7 +40,7 @@ pub(super) fn change_fork(
                 None => NameTurn { buckets, forks: 0 },
             };
             settings.documents.insert(DocumentKind::Fork, fork.document());
-            buckets::create_bucket(apply, stamp, fork.own_name, settings.without_home(), owner)
+            buckets::create_bucket(apply, stamp, (fork.own_name, None), settings.without_home(), owner)
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::apply::{
     Apply, buckets, derived, drives, edits, fall_backs, forks, holds, imports, moves, restores, users, vdisks,
 };
 use crate::log::mutations::Mutation;
+use crate::reservations::reserve;
 use crate::tables::classes::ClassRow;
 use crate::tables::datacenters::DatacenterRow;
 use crate::tables::kms_keys::KmsKeyRow;
@@ -175,7 +176,7 @@ fn bucket_operation(
 ) -> Result<Outcome, MachineError> {
     match operation {
         BucketOperation::Create { name, settings, owner } => {
-            buckets::create_bucket(apply, stamp, name, settings.without_home(), owner)
+            buckets::create_bucket(apply, stamp, (name, None), settings.without_home(), owner)
         }
         BucketOperation::Delete { name, bucket } => buckets::delete_bucket(apply, stamp, &name, bucket),
         // A bucket's home changes only under a write freeze.
@@ -207,6 +208,9 @@ fn catalog_operation(
         CatalogOperation::ChangeDatacenter { row, before } => {
             let refusal = row.refusal(&DatacenterRow::all(apply.view)?, before);
             write_row(apply, refusal.map_or(Ok(DatacenterRow { changed: stamp, ..*row }), Err)).map(Outcome::Datacenter)
+        }
+        CatalogOperation::ReserveName { digest, by } => {
+            Ok(Outcome::NameReserved { is_granted: reserve(apply.view, digest, by, stamp.timestamp)? })
         }
     }
 }

@@ -18,6 +18,7 @@ mod levels;
 mod local;
 mod locks;
 mod moves;
+mod names;
 mod reclaim;
 mod remote_stores;
 mod sizes;

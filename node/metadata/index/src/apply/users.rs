@@ -7,11 +7,12 @@
 //! - An access key is refused if, as far as this datacenter knows, another user already has it.
 //! - Every change of a row increments `USER_CHANGES`. Caches use this counter to detect that they are outdated.
 
-use meridian_types::Stamp;
+use meridian_types::{FeatureLevel, Planted, Stamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::command::Outcome;
+use crate::creations::Creation;
 use crate::log::mutations::Mutation;
 use crate::record::Row;
 use crate::sizes::outgrows_limit;
@@ -162,6 +163,11 @@ fn created_user(
         return Ok(Err(refusal));
     }
     let profile = Profile { state: UserState::Active, ..profile };
+    let is_first_level = apply.level() == FeatureLevel::FIRST && before.iter().all(|row| row.creation.is_none());
+    let creation = (!is_first_level && !profile.is_member() && !Planted::OwnersMerged.is_enabled()).then(|| {
+        let owner = format!("{}/{}", profile.account.as_deref().unwrap_or(&profile.id), profile.id);
+        Creation::new(&name, before.as_ref().map_or(0, UserRow::next_turn), owner, stamp)
+    });
     let mut row = UserRow {
         name,
         profile,
@@ -172,9 +178,10 @@ fn created_user(
         groups: Registers::new(),
         standing: Register { value: None, changed: stamp },
         updated: stamp,
+        creation,
     };
-    if let Some(before) = before {
-        // An earlier user had this name: the new one must not inherit its access keys, policies and groups.
+    if let Some(before) = before.filter(|_| row.creation.is_none()) {
+        // It merges with the earlier user of this name, but must not inherit its access keys, policies and groups.
         row.access_keys = cleared(before.access_keys, stamp);
         row.policies = cleared(before.policies, stamp);
         row.attached = cleared(before.attached, stamp);

@@ -33,7 +33,7 @@ pub(super) fn change_vdisk(
                 None => 0,
             };
             settings.documents.insert(DocumentKind::Vdisk, label.document());
-            buckets::create_bucket(apply, stamp, own_name, settings.without_home(), owner)
+            buckets::create_bucket(apply, stamp, (own_name, None), settings.without_home(), owner)
         }
         VdiskOperation::Fence { bucket, generation, writer } => {
             let (row_key, new) = (keys::vdisk_fence(bucket), fence_of(apply, generation, writer));

@@ -6,6 +6,8 @@
 pub(crate) mod names;
 pub(crate) mod operations;
 
+use std::borrow::Cow;
+
 use meridian_types::{BucketId, BucketName, Planted, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -122,7 +124,9 @@ impl BucketRow {
     /// Whether a catalog may store this row (bucket-id-from-name).
     pub(crate) fn is_valid(&self) -> bool {
         let has_own_name = || Fork::of(self).is_some_and(|fork| fork.own_name == self.name);
-        self.derived_id() == Some(self.id) && (self.settings.document(DocumentKind::Fork).is_none() || has_own_name())
+        self.derived_id() == Some(self.id)
+            && (self.settings.document(DocumentKind::Fork).is_none() || has_own_name())
+            && self.creation.as_ref().is_none_or(|creation| creation.name.parse::<BucketName>().is_ok())
     }
 
     /// The row as the catalog stores it: a fork gets its own name back.
@@ -142,5 +146,20 @@ impl BucketRow {
     /// The name without a moment. Policies and logs use it.
     pub fn present_name(&self) -> &str {
         self.past_name().map_or(self.name.as_str(), |(bucket, _)| bucket)
+    }
+
+    /// The bucket's policy. If the bucket has lost the name that was requested, the policy gets its present one. A
+    /// resource that is spelled in another way makes the policy invalid, so that it allows nothing.
+    pub fn policy(&self) -> Option<Cow<'_, str>> {
+        let text = self.settings.document(DocumentKind::Policy)?;
+        let requested = match &self.creation {
+            Some(creation) => self.is_set_aside().then(|| creation.name.clone()),
+            None if self.name.reserved_part() != Some("--fork-") => None,
+            None => Fork::of(self).map(|fork| fork.name.into()),
+        };
+        let Some(old) = requested else { return Some(text.into()) };
+        let new = self.present_name();
+        let renamed = |text: String, end: &str| text.replace(&format!(":::{old}{end}"), &format!(":::{new}{end}"));
+        Some(["/", "\\/", "\""].into_iter().fold(text.to_owned(), renamed).into())
     }
 }

@@ -256,7 +256,13 @@ impl BucketSettings {
         }
     }
 
-    /// The id of a bucket with these settings. `None` for a disk whose name is not that of a new disk.
+    /// Whether the row is stored under a name that no other creator can choose.
+    pub(crate) fn has_random_name(&self) -> bool {
+        matches!(self.kind(), BucketKind::Fork | BucketKind::FormerFork | BucketKind::Vdisk)
+    }
+
+    /// The id of a bucket with these settings and without a creation. `None` for a disk whose name is not that of a new
+    /// disk.
     pub(crate) fn bucket_id(&self, name: &BucketName, deletions: u32) -> Option<BucketId> {
         match self.kind() {
             BucketKind::Vdisk => BucketId::of_vdisk(name).filter(|_| deletions == 0),

@@ -33,18 +33,29 @@ pub fn bucket(kv: &dyn KvRead, name: &BucketName) -> Result<Option<BucketRow>, I
     Ok(stored_as(kv, &claim.own_name)?.filter(has_name).or(row))
 }
 
-/// The row of the bucket with this id, even if the bucket is deleted. Returns `None` if a newer bucket has reused the
-/// name, unless this one is a fork.
+/// The row of the bucket with this id, even if the bucket is deleted. Returns `None` if it is deleted and another
+/// bucket has its name, unless this one is a fork.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
 pub fn bucket_by_id(kv: &dyn KvRead, id: BucketId) -> Result<Option<BucketRow>, IndexError> {
+    let found = stored_by_id(kv, id)?.flatten().filter(|row| row.is_active() || !row.is_set_aside());
+    found.map(|row| named(kv, row)).transpose()
+}
+
+/// `None` if the id is unknown, and `Some(None)` if its row has been replaced.
+pub(crate) fn stored_by_id(kv: &dyn KvRead, id: BucketId) -> Result<Option<Option<BucketRow>>, IndexError> {
+    // A bucket that was set aside is listed under both of its names.
     let start = keys::bucket_names(id);
-    let name = collect(kv, &start, &keys::successor(start.clone()), 1, |row, _| {
+    let names = collect(kv, &start, &keys::successor(start.clone()), 2, |row, _| {
         keys::parse_bucket_name(row).ok_or_else(|| IndexError::key(row)).map(Some)
     })?;
-    let Some(name) = name.first() else { return Ok(None) };
-    Ok(stored_as(kv, name)?.filter(|row| row.id == id))
+    for name in &names {
+        if let Some(stored) = stored_bucket(kv, name)?.filter(|stored| stored.row.id == id) {
+            return Ok(Some(Some(stored.row)));
+        }
+    }
+    Ok(names.first().map(|_| None))
 }
 
 fn stored_as(kv: &dyn KvRead, name: &BucketName) -> Result<Option<BucketRow>, IndexError> {

@@ -7,7 +7,7 @@ use crate::{BucketSettings, SettingChange};
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum BucketOperation {
-    /// The id follows from the name (bucket-id-from-name).
+    /// The id follows from the name and the owner (bucket-id-from-name).
     Create { name: BucketName, settings: BucketSettings, owner: String },
     /// Changes one setting and leaves the others as they are.
     Change { bucket: BucketId, change: SettingChange },

@@ -1,7 +1,7 @@
 //! The bucket rows of the catalog. The catalog is the partition that stores buckets and users. It works like any other
 //! partition, but has its own kinds of rows. The rows of users and groups are in `tables`.
 //!
-//! Invariants: a bucket's id is derived from its name and from the number of completed deletions of that name
+//! Invariants: a bucket's id is derived from its name, its creator and the number of completed deletions of that name
 //! (bucket-id-from-name). A row with any other id is refused. Each setting that was ever set carries the stamp
 //! (timestamp and datacenter) and the log position of its last change, so changes from two datacenters are merged
 //! setting by setting.
@@ -11,9 +11,13 @@ use std::fmt;
 
 use meridian_replicator::{CursorVector, OriginCursor};
 use meridian_types::encoding::FieldSince;
-use meridian_types::{BucketId, BucketName, DatacenterId, DatacenterName, FeatureLevel, ReplicaCode, Stamp, Timestamp};
+use meridian_types::{
+    BucketId, BucketName, DatacenterId, DatacenterName, FeatureLevel, ReplicaCode, Stamp, TAKEN_STEM_LENGTH_MAX,
+    Timestamp,
+};
 use serde::{Deserialize, Serialize};
 
+use crate::creations::Creation;
 use crate::objects::attributes::RetentionMode;
 use crate::record::row;
 
@@ -297,27 +301,37 @@ pub struct BucketRow {
     pub created: Stamp,
     /// The last change of the row.
     pub updated: Stamp,
-    /// The canonical id of the user who created the bucket. If several users created it concurrently, the first of them
-    /// is the owner.
+    /// The canonical id of the account that owns the bucket.
     pub owner: String,
     pub state: BucketState,
     pub settings: BucketSettings,
     /// The last change of each setting that was set since the bucket was created.
     pub changes: BTreeMap<SettingName, SettingStamp>,
+    /// `None` for a fork, a virtual disk, and a bucket of feature level 1.
+    #[serde(with = "FieldSince::<2>")]
+    pub creation: Option<Creation>,
     /// Only for tests of upgrades: the time of the last change at the artificial feature level.
     #[serde(with = "FieldSince::<{ FeatureLevel::ARTIFICIAL.0 }>")]
     pub artificial: Option<Timestamp>,
 }
 
 impl BucketRow {
-    /// The id that is derived from `name`, `deletions` and `state`. Returns `None` if the row is invalid because its
-    /// state is `Deleted` and `deletions` is 0.
+    /// The id that is derived from the other fields. `None` if they contradict each other.
     pub fn derived_id(&self) -> Option<BucketId> {
-        let incarnation = match self.state {
-            BucketState::Active => self.deletions,
-            BucketState::Deleted => self.deletions.checked_sub(1)?,
-        };
-        self.settings.bucket_id(&self.name, incarnation)
+        let turn = self.turn()?;
+        let Some(creation) = &self.creation else { return self.settings.bucket_id(&self.name, turn) };
+        let is_aside = || creation.aside_name(TAKEN_STEM_LENGTH_MAX) == self.name.as_str();
+        (creation.turn == turn && (creation.name == self.name.as_str() || is_aside())).then(|| creation.id())
+    }
+
+    /// The number of buckets that had this name before.
+    pub(crate) fn turn(&self) -> Option<u32> {
+        self.deletions.checked_sub(u32::from(!self.is_active()))
+    }
+
+    /// Whether another bucket has the name under which this one was created (`no-shared-name`).
+    pub fn is_set_aside(&self) -> bool {
+        self.creation.as_ref().is_some_and(|creation| creation.lost_to.is_some())
     }
 
     /// Call this after a change of the settings.

@@ -32,6 +32,7 @@ const IN_ORDER: u8 = 1;
 const FORKS: u8 = 2;
 const HOMES: u8 = 3;
 const LOCKS: u8 = 4;
+const SET_ASIDE: u8 = 5;
 const FIRST_DOCUMENT: u8 = 16;
 
 fn set_of(setting: Having) -> u8 {
@@ -62,15 +63,29 @@ fn sets_of(row: &BucketRow) -> BTreeSet<Vec<u8>> {
         sets.extend([start_of(listed, ""), start_of(listed, &row.owner)]);
         sets.extend(settings.home.map(|_| start_of(HOMES, "")));
         sets.extend(settings.object_lock.map(|_| start_of(LOCKS, "")));
+        sets.extend(row.is_set_aside().then(|| start_of(SET_ASIDE, "")));
     }
     sets
 }
 
 /// Updates the index when the stored row `row` replaces `before`.
 pub(crate) fn index(view: &mut Overlay<'_>, before: Option<&BucketRow>, row: &BucketRow) -> Result<(), IndexError> {
-    let (left, joined) = (before.map(sets_of).unwrap_or_default(), sets_of(row));
-    for start in left.symmetric_difference(&joined) {
-        let (entry, is_member) = (join(start, &[row.name.as_str().as_bytes()]), joined.contains(start));
+    move_between(view, &row.name, &before.map(sets_of).unwrap_or_default(), &sets_of(row))
+}
+
+/// Updates the index when a stored row is removed.
+pub(crate) fn unindex(view: &mut Overlay<'_>, row: &BucketRow) -> Result<(), IndexError> {
+    move_between(view, &row.name, &sets_of(row), &BTreeSet::new())
+}
+
+fn move_between(
+    view: &mut Overlay<'_>,
+    name: &BucketName,
+    left: &BTreeSet<Vec<u8>>,
+    joined: &BTreeSet<Vec<u8>>,
+) -> Result<(), IndexError> {
+    for start in left.symmetric_difference(joined) {
+        let (entry, is_member) = (join(start, &[name.as_str().as_bytes()]), joined.contains(start));
         // The correction of a damaged row finds its entries, but not the row that they were made from.
         if view.get(&entry)?.is_some() == is_member {
             continue;
@@ -108,6 +123,11 @@ fn members(
 /// The stored rows with a setting. Only those of drives may be deleted.
 pub(crate) fn stored_with(kv: &dyn KvRead, setting: Having) -> Result<Vec<BucketRow>, IndexError> {
     members(kv, &start_of(set_of(setting), ""), ("", None), usize::MAX)
+}
+
+/// The first `limit` active buckets that are set aside.
+pub(crate) fn set_aside(kv: &dyn KvRead, limit: usize) -> Result<Vec<BucketRow>, IndexError> {
+    members(kv, &start_of(SET_ASIDE, ""), ("", None), limit)
 }
 
 /// The active buckets that have any of these settings, sorted by name.

@@ -11,7 +11,7 @@
 use meridian_types::{BucketId, DatacenterId, RequestId};
 use serde::{Deserialize, Serialize};
 
-use crate::buckets::names::{bucket_by_id, stored_bucket};
+use crate::buckets::names::{bucket_by_id, stored_by_id};
 use crate::buckets::row::BucketHome;
 use crate::error::IndexError;
 use crate::keys;
@@ -54,12 +54,7 @@ pub fn write_freeze_outcome(
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
 pub fn is_deleted(catalog: &dyn KvRead, id: BucketId) -> Result<bool, IndexError> {
-    let start = keys::bucket_names(id);
-    let names = collect(catalog, &start, &keys::successor(start.clone()), 1, |row, _| {
-        keys::parse_bucket_name(row).ok_or_else(|| IndexError::key(row)).map(Some)
-    })?;
-    let Some(name) = names.first() else { return Ok(false) };
-    Ok(stored_bucket(catalog, name)?.is_some_and(|stored| stored.row.id != id || !stored.row.is_active()))
+    Ok(stored_by_id(catalog, id)?.is_some_and(|row| row.is_none_or(|row| !row.is_active())))
 }
 
 /// A page of buckets with open write freezes.

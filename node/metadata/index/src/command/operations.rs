@@ -3,7 +3,6 @@
 use meridian_types::{BucketId, ObjectKey, Stamp};
 use serde::{Deserialize, Serialize};
 
-use crate::DriveStep;
 use crate::buckets::forks::operations::ForkOperation;
 use crate::buckets::operations::BucketOperation;
 use crate::buckets::vdisks::operations::VdiskOperation;
@@ -15,6 +14,7 @@ use crate::renames::operations::RenameOperation;
 use crate::restores::operations::RestoreOperation;
 use crate::tables::operations::CatalogOperation;
 use crate::uploads::operations::UploadOperation;
+use crate::{DriveStep, GroupChange, KmsKeyChange, UniqueName, UserChange};
 
 /// The subjects of partitions come first, then those that have rows in both places, then those of the catalog.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -78,6 +78,24 @@ impl Operation {
         )
     }
 
+    /// The name that the operation gives to a row, if a second creator of that name must be refused
+    /// (`creators-ask-first`). Classes, remotes and datacenters have their own rules for concurrent changes.
+    pub fn created_name(&self) -> Option<UniqueName> {
+        match self {
+            Self::Bucket(BucketOperation::Create { name, .. }) => Some(UniqueName::Bucket(name.clone())),
+            Self::Fork(operation) => match &**operation {
+                ForkOperation::Create { fork, .. } => Some(UniqueName::Bucket(fork.name.clone())),
+                ForkOperation::DropMarker { .. } => None,
+            },
+            Self::Vdisk(operation) => match &**operation {
+                VdiskOperation::Create { label, .. } => Some(UniqueName::Vdisk(label.name.clone())),
+                VdiskOperation::Fence { .. } => None,
+            },
+            Self::Catalog(operation) => name_in_table(operation),
+            _ => None,
+        }
+    }
+
     /// Whether the operation belongs to the catalog's group rather than to a partition's.
     pub(crate) fn is_for_catalog(&self) -> bool {
         match self {
@@ -92,5 +110,28 @@ impl Operation {
             Self::Vdisk(operation) => matches!(**operation, VdiskOperation::Create { .. }),
             Self::Bucket(_) | Self::Hold(_) | Self::Catalog(_) => true,
         }
+    }
+}
+
+fn name_in_table(operation: &CatalogOperation) -> Option<UniqueName> {
+    match operation {
+        CatalogOperation::ChangeUser { name, change } => match &**change {
+            UserChange::Create { profile, .. } | UserChange::Profile(profile) if profile.is_member() => {
+                let (account, kind) = (profile.account.clone()?, profile.kind);
+                Some(UniqueName::Member { account, kind, name: profile.display_name.to_lowercase() })
+            }
+            UserChange::Create { .. } => Some(UniqueName::User(name.clone())),
+            _ => None,
+        },
+        CatalogOperation::ChangeGroup { name, change } => {
+            (*change == GroupChange::Create).then(|| UniqueName::Group(name.clone()))
+        }
+        CatalogOperation::ChangeKmsKey { id, change } => {
+            (*change == KmsKeyChange::Create).then(|| UniqueName::KmsKey(id.clone()))
+        }
+        CatalogOperation::PutClass { .. }
+        | CatalogOperation::PutRemote { .. }
+        | CatalogOperation::ChangeDatacenter { .. }
+        | CatalogOperation::ReserveName { .. } => None,
     }
 }

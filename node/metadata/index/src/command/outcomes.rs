@@ -1,6 +1,7 @@
 //! What applying a command returns.
 
 use meridian_replicator::Cursor;
+use meridian_types::encoding::VariantSince;
 use meridian_types::{DatacenterId, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +55,11 @@ pub enum Outcome {
     /// Of a table that has no refusals of its own.
     Row(Result<(), RowRefusal>),
     Datacenter(Result<(), DatacenterRefusal>),
+    /// A reservation is not granted while another datacenter has one.
+    NameReserved {
+        #[serde(serialize_with = "VariantSince::<2>::serialize")]
+        is_granted: bool,
+    },
 }
 
 /// The refusals that belong to no single subject, from the partition down to the version.

@@ -17,12 +17,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::buckets::merge::merge_bucket;
 use crate::buckets::row::{BucketRow, StoredBucket};
+use crate::creations::{Creation, Owned};
 use crate::error::IndexError;
 use crate::holds::row::HoldRow;
 use crate::objects::merge::{Merge, merge};
 use crate::objects::row::{ObjectVersion, VersionKind};
 use crate::record::decode;
-use crate::{TableRow, keys};
+use crate::{TableRow, UserRow, keys};
 
 /// A row that is equal in all datacenters once they have applied the same entries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,11 +91,26 @@ impl ComparedRow {
             }
             Self::Bucket(stored) => {
                 // Datacenters of different releases compare these bytes, so an unused addition must have none.
-                let BucketRow { name, id, deletions, created, updated, owner, state, settings, changes, artificial } =
-                    &stored.row;
+                let BucketRow {
+                    name,
+                    id,
+                    deletions,
+                    created,
+                    updated,
+                    owner,
+                    state,
+                    settings,
+                    changes,
+                    creation,
+                    artificial,
+                } = &stored.row;
                 let stamps: Vec<_> = changes.iter().map(|(name, change)| (name, change.stamp)).collect();
                 let released = encode_message(&(name, id, deletions, created, updated, owner, state, settings, stamps));
-                artificial.iter().fold(released, append_message)
+                let created = creation.iter().fold(released, |bytes, it| append_message(bytes, &it.compared()));
+                artificial.iter().fold(created, append_message)
+            }
+            Self::Table(TableRow::User(row)) if row.is_set_aside() => {
+                encode_message(&UserRow { creation: row.creation.as_ref().map(Creation::compared), ..*row.clone() })
             }
             Self::Table(row) => encode_message(row),
             Self::Hold(hold) => encode_message(hold),
@@ -111,7 +127,8 @@ impl ComparedRow {
             }
             Self::Bucket(stored) => {
                 let changes = stored.row.changes.values().map(|change| change.stamp);
-                changes.chain([stored.row.created, stored.row.updated]).collect()
+                let created = stored.row.creation.iter().flat_map(|it| it.lost_to.into_iter().chain([it.stamp]));
+                changes.chain(created).chain([stored.row.created, stored.row.updated]).collect()
             }
             Self::Table(row) => row.stamps(),
             Self::Hold(hold) => hold.changes.iter().map(|(by, at)| Stamp::new(*at, *by)).collect(),
@@ -151,6 +168,9 @@ impl ComparedRow {
                     Merge::Joined(joined) => joined,
                 };
                 Some(Self::Version { bucket: *bucket, key: key.clone(), version })
+            }
+            (Self::Bucket(one), Self::Bucket(other)) if !one.is_same(other) => {
+                Some(Self::Bucket(std::cmp::max_by_key(one, other, |stored| stored.rank()).clone()))
             }
             (Self::Bucket(one), Self::Bucket(other)) => {
                 Some(Self::Bucket(Box::new(merge_bucket(Some(one), other).merged)))

@@ -136,6 +136,8 @@ prefixes! {
     FORK_CLAIMS = b"I";
     /// `name`: the same for virtual disks.
     VDISK_CLAIMS = b"V";
+    /// `digest(1)`: the names that are reserved for a creation.
+    RESERVATIONS = b"@";
     /// `bucket(16) hold(16)`: a hold, a window or a schedule.
     HOLDS = b"h";
     /// `bucket(16)`
@@ -183,6 +185,6 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let all: Vec<u8> = ALL.iter().map(|(_, prefix)| prefix[0]).collect();
-        assert_eq!(all, b"ozTvGupqWkXB<>stHFlrcijmnfeQO[]LMNARYZ{|}~EJKDbd_IVhUawy^`=gxPCS");
+        assert_eq!(all, b"ozTvGupqWkXB<>stHFlrcijmnfeQO[]LMNARYZ{|}~EJKDbd_IV@hUawy^`=gxPCS");
     }
 }

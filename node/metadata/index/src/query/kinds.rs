@@ -291,6 +291,10 @@ queries! { kv;
     62 Range Buckets { range: BucketRange, limit: usize } -> Vec<BucketRow> = sets::buckets_in(kv, range, *limit);
     188 Range BucketsWith { settings: Vec<Having> } -> Vec<BucketRow> = sets::buckets_with(kv, settings);
     189 Lookup CountWith { setting: Having } -> u64 = sets::count_with(kv, *setting);
+    193 Lookup UseOfName { name: crate::UniqueName } -> crate::NameUse = name.use_in(kv);
+    /// Up to `limit` active buckets that are set aside, and the active users that are.
+    194 Range SetAside { limit: usize } -> (Vec<BucketRow>, Vec<UserRow>) =
+        Ok((sets::set_aside(kv, *limit)?, user_fields::rows_with(kv, Field::SetAside)?));
     180 Lookup Vdisk { name: BucketName } -> Option<crate::VdiskBucket> = crate::buckets::vdisks::names::disk(kv, name);
     181 Range Vdisks {} -> Vec<crate::VdiskBucket> = crate::buckets::vdisks::names::disks(kv);
     63 Lookup FreezeOutcome { bucket: BucketId, attempt: WriteFreezeAttempt } -> WriteFreezeOutcome =

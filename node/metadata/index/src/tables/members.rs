@@ -6,6 +6,7 @@
 use meridian_types::Stamp;
 use serde::{Deserialize, Serialize};
 
+use crate::creations::{self, Creation, Owned};
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Overlay};
@@ -138,32 +139,76 @@ impl Table for UserRow {
     fn stamps(&self) -> Vec<Stamp> {
         let keys = stamps_of(&self.access_keys).chain(stamps_of(&self.policies));
         let all = keys.chain(stamps_of(&self.attached)).chain(stamps_of(&self.groups));
-        all.chain([self.profile_changed, self.updated]).collect()
+        let created = self.creation.iter().flat_map(|creation| creation.lost_to.into_iter().chain([creation.stamp]));
+        all.chain(created).chain([self.profile_changed, self.updated]).collect()
     }
 
     fn is_valid(&self) -> bool {
         [&self.name, &self.profile.id, self.account()].into_iter().all(is_valid_text)
             && self.access_keys.keys().all(|key| is_valid_text(key))
+            && self.has_name_of_creation()
     }
 
     fn merged(&self, incoming: &Self) -> Self {
-        merge_user(Some(self), incoming)
+        match self.is_same(incoming) {
+            true => merge_user(Some(self), incoming),
+            false => std::cmp::max_by_key(self, incoming, |row| row.rank()).clone(),
+        }
+    }
+
+    fn place(&self, view: &mut Overlay<'_>) -> Result<(), IndexError> {
+        creations::place(view, self.clone(), |existing, incoming| merge_user(existing, &incoming))
     }
 
     fn index(&self, before: Option<&Self>, view: &mut Overlay<'_>) -> Result<(), IndexError> {
-        if let Some(before) = before {
-            present(&before.access_keys).for_each(|(key, _)| view.delete(keys::access_key(key, &before.name)));
-            user_fields::entries_of(before).into_iter().for_each(|entry| view.delete(entry));
-            if before.is_active() {
-                set_entry(view, before, None)?;
-            }
-        }
+        before.into_iter().try_for_each(|before| unindex(view, before))?;
         present(&self.access_keys).for_each(|(key, _)| view.put(keys::access_key(key, &self.name), Vec::new()));
         user_fields::entries_of(self).into_iter().for_each(|entry| view.put(entry, Vec::new()));
         if self.is_active() {
             set_entry(view, self, Some(self.to_record().len() as u64))?;
         }
         count_user_change(view)
+    }
+}
+
+fn unindex(view: &mut Overlay<'_>, row: &UserRow) -> Result<(), IndexError> {
+    present(&row.access_keys).for_each(|(key, _)| view.delete(keys::access_key(key, &row.name)));
+    user_fields::entries_of(row).into_iter().for_each(|entry| view.delete(entry));
+    if row.is_active() { set_entry(view, row, None) } else { Ok(()) }
+}
+
+impl Owned for UserRow {
+    /// The name of a driver's account must still begin with that of the driver.
+    const STEM_LENGTH_MAX: usize = usize::MAX;
+
+    fn stored_name(&self) -> &str {
+        &self.name
+    }
+
+    fn creation(&self) -> Option<&Creation> {
+        self.creation.as_ref()
+    }
+
+    fn first_level_turn(&self) -> (u32, Stamp) {
+        (0, self.profile_changed)
+    }
+
+    fn renamed(self, name: &str, creation: Creation) -> Self {
+        Self { name: name.to_owned(), creation: Some(creation), ..self }
+    }
+
+    fn read(kv: &dyn KvRead, name: &str) -> Result<Option<Self>, IndexError> {
+        user_row(kv, name)
+    }
+
+    fn write(&self, view: &mut Overlay<'_>, before: Option<&Self>) -> Result<(), IndexError> {
+        view.put(self.key(), self.to_record());
+        self.index(before, view)
+    }
+
+    fn remove(&self, view: &mut Overlay<'_>) -> Result<(), IndexError> {
+        view.delete(self.key());
+        unindex(view, self)
     }
 }
 

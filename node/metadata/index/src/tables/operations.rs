@@ -1,6 +1,7 @@
 //! Operations on the rows of users, groups, KMS keys, storage classes, remote stores and datacenters.
 
-use meridian_types::Stamp;
+use meridian_types::encoding::VariantSince;
+use meridian_types::{DatacenterId, Stamp};
 use serde::{Deserialize, Serialize};
 
 use crate::{ClassSettings, DatacenterRow, GroupChange, KmsKeyChange, RemoteChange, UserChange};
@@ -36,5 +37,11 @@ pub enum CatalogOperation {
     ChangeDatacenter {
         row: Box<DatacenterRow>,
         before: Option<Stamp>,
+    },
+    /// Reserves the name with this digest for a creation in the datacenter `by` (`creators-ask-first`).
+    ReserveName {
+        #[serde(serialize_with = "VariantSince::<2>::serialize")]
+        digest: [u8; 16],
+        by: DatacenterId,
     },
 }

@@ -23,6 +23,7 @@ pub(crate) enum Field<'t> {
         kind: MemberKind,
         name: &'t str,
     },
+    SetAside,
 }
 
 impl Field<'_> {
@@ -33,6 +34,7 @@ impl Field<'_> {
             Self::Email(email) => (2, email.to_lowercase()),
             Self::Tenant(tenant) => (3, tenant.to_owned()),
             Self::Called { account, kind, name } => (4 + kind as u8, format!("{account}\0{}", name.to_lowercase())),
+            Self::SetAside => (32, String::new()),
         };
         // No text has the byte ff, so different texts stay different.
         let text: Vec<u8> = text.bytes().map(|byte| if byte == KEY_END { u8::MAX } else { byte }).collect();
@@ -45,7 +47,8 @@ pub(crate) fn entries_of(row: &UserRow) -> Vec<Vec<u8>> {
     let profile = &row.profile;
     let name = if profile.is_member() { &profile.display_name } else { &row.name };
     let called = Field::Called { account: row.account(), kind: profile.kind, name };
-    let optional = [profile.email.as_deref().map(Field::Email), profile.tenant.as_deref().map(Field::Tenant)];
+    let aside = row.is_set_aside().then_some(Field::SetAside);
+    let optional = [profile.email.as_deref().map(Field::Email), profile.tenant.as_deref().map(Field::Tenant), aside];
     let fields = [Field::Id(&profile.id), called].into_iter().chain(optional.into_iter().flatten());
     fields.filter(|_| row.is_active()).map(|field| join(&field.start(), &[row.name.as_bytes()])).collect()
 }

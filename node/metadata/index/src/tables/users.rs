@@ -15,9 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use meridian_types::Stamp;
-use meridian_types::encoding::VariantSince;
+use meridian_types::encoding::{FieldSince, VariantSince};
 use serde::{Deserialize, Serialize};
 
+use crate::creations::Creation;
 use crate::record::row;
 
 /// The maximum number of registers of one kind (access keys, policies, memberships) per row. Removed registers count
@@ -193,9 +194,22 @@ pub struct UserRow {
     /// It has no value if the user was never disabled.
     pub standing: Register<Standing>,
     pub updated: Stamp,
+    /// `None` for a member, whose row has a random name, and for a user of feature level 1.
+    #[serde(with = "FieldSince::<2>")]
+    pub creation: Option<Creation>,
 }
 
 impl UserRow {
+    /// Whether another user has the name under which this one was created (`no-shared-name`).
+    pub fn is_set_aside(&self) -> bool {
+        self.creation.as_ref().is_some_and(|creation| creation.lost_to.is_some())
+    }
+
+    /// The turn of the user that is created under this name after this one.
+    pub(crate) fn next_turn(&self) -> u32 {
+        self.creation.as_ref().map_or(0, |creation| creation.turn).saturating_add(1)
+    }
+
     /// Whether the driver of this name may manage the row, if it also manages its account.
     pub fn is_named_after_driver(&self, driver: &str) -> bool {
         let has_prefix = self.name.strip_prefix(driver).is_some_and(|rest| rest.starts_with('.'));
@@ -323,11 +337,14 @@ row!(UserRow, UserRow);
 row!(GroupRow, GroupRow);
 
 /// Merges two rows of one user. The profile and each access key, inline policy, attached policy and group membership
-/// have a stamp of their own. For each of them, the value with the greater stamp wins.
+/// have a stamp of their own. For each of them, the value with the greater stamp wins. But the deletion of a user
+/// with a creation is final. Both rows must have the same creation, or none.
 pub fn merge_user(existing: Option<&UserRow>, incoming: &UserRow) -> UserRow {
     let mut merged = incoming.clone();
     let Some(existing) = existing else { return merged };
-    if existing.profile_changed > incoming.profile_changed {
+    merged.creation = Creation::joined(existing.creation.as_ref(), incoming.creation.as_ref());
+    let rank = |row: &UserRow| (row.creation.is_some() && !row.is_active(), row.profile_changed);
+    if rank(existing) > rank(incoming) {
         merged.profile = existing.profile.clone();
         merged.profile_changed = existing.profile_changed;
     }

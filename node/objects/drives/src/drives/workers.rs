@@ -110,7 +110,8 @@ impl DriveWorker {
                 state: BucketState::Deleted,
                 ..row.clone()
             };
-            for bucket in (0..row.deletions)
+            // The earlier drives of feature level 1 have no row.
+            for bucket in (0..if row.is_set_aside() { 0 } else { row.deletions })
                 .map(deleted)
                 .chain((row.kind() == meridian_index::BucketKind::Drive).then(|| row.clone()))
             {

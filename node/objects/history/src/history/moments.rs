@@ -111,6 +111,7 @@ impl History {
             state: BucketState::Deleted,
             settings: holds.settings().cloned().unwrap_or_default(),
             changes: BTreeMap::new(),
+            creation: None,
             artificial: None,
         }))
     }

@@ -17,7 +17,8 @@ use std::time::Duration;
 
 use meridian_boxed::boxed;
 use meridian_index::{
-    BucketOperation, BucketOutcome, BucketRow, BucketSettings, Capability, Outcome, SettingChange, queries, query,
+    BucketOperation, BucketOutcome, BucketRow, BucketSettings, Capability, Outcome, SettingChange, next_bucket_id,
+    queries, query,
 };
 use meridian_replicator::OriginCursor;
 use meridian_rows::{ObjectError, WriteFreezeReport, refusal, require, unexpected};
@@ -109,22 +110,22 @@ impl Buckets {
         settings: BucketSettings,
         owner: &str,
     ) -> Result<CreateBucketOutcome, ObjectError> {
-        let deletions = match self.rows.query(PartitionId::CATALOG, query::Bucket { name: name.clone() }).await? {
+        let before = match self.rows.query(PartitionId::CATALOG, query::Bucket { name: name.clone() }).await? {
             Some(bucket) if bucket.is_active() => {
                 return Ok(CreateBucketOutcome { bucket: Arc::new(bucket), existed: true });
             }
-            Some(row) => row.deletions,
-            None => 0,
+            deleted => deleted,
         };
         self.check_home(settings.document(meridian_index::DocumentKind::StorageClass), settings.home).await?;
-        let (id, home) = (BucketId::derive(name, deletions), settings.home);
+        let (id, home) =
+            (next_bucket_id(name, before.as_ref(), owner, self.rows.meta().feature_level()), settings.home);
         let create = BucketOperation::Create { name: name.clone(), settings, owner: owner.to_owned() };
         let existed = match self.agree_on_home(name, id, home, create).await? {
             Outcome::Bucket(BucketOutcome::Created { existed, .. }) => existed,
             outcome => return Err(unexpected("a creation", &outcome)),
         };
         let bucket = self.bucket_row_linearizable(name).await?;
-        Ok(CreateBucketOutcome { bucket, existed })
+        Ok(CreateBucketOutcome { existed: existed || bucket.id != id, bucket })
     }
 
     /// Freezes the bucket everywhere, commits `change` in the catalog, and then records the new home in every

@@ -31,7 +31,7 @@ impl Buckets {
         let applied = meta.is_current(PartitionId::CATALOG).then(|| meta.applied(PartitionId::CATALOG));
         let applied = applied.transpose().map_err(meta_error)?;
         if let Some(row) = applied.and_then(|applied| self.node.past_cache.get(applied, name)) {
-            return Ok(row);
+            return self.rows.trace().bind_bucket(&row).map(|()| row);
         }
         match self.bucket_row(name).await {
             Err(ObjectError::Refused { .. }) => {}
@@ -43,7 +43,7 @@ impl Buckets {
         if let Some(applied) = applied {
             self.node.past_cache.remember(applied, &row);
         }
-        Ok(row)
+        self.rows.trace().bind_bucket(&row).map(|()| row)
     }
 }
 

@@ -272,6 +272,7 @@ mod tests {
             state: BucketState::Active,
             settings: BucketSettings { object_lock, ..BucketSettings::default() },
             changes: Default::default(),
+            creation: None,
             artificial: None,
         }
     }

@@ -18,6 +18,21 @@ fn elsewhere(empty: bool) -> WriteFreezeReport {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_request_is_not_served_from_another_bucket_than_the_one_that_it_has_found() {
+    let directory = tempdir().unwrap();
+    let stack = Stack::start(directory.path()).await;
+    let name = stack.bucket("mine").await;
+    let request = stack.objects.traced(&meridian_object::RequestTrace::new(meridian_object::Ack::Local));
+    request.buckets().head_bucket(&name).await.unwrap();
+    stack.objects.buckets().delete_bucket(&name).await.unwrap();
+    stack.objects.buckets().create_bucket(&name, BucketSettings::default(), "another owner").await.unwrap();
+    stack.put(&name, "k", b"private").await.unwrap();
+    assert!(matches!(request.delete(&name, delete_item("k")).await, Err(ObjectError::Busy(_))));
+    assert!(stack.get(&name, "k").await.is_ok());
+    stack.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn buckets_are_created_once_and_belong_to_their_owner() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;

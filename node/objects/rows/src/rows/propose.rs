@@ -74,6 +74,14 @@ impl Rows {
         if let Err(refusal) = self.check_writable() {
             return Proposed { outcome: Err(refusal), certain: true };
         }
+        // All datacenters have agreed on a creation under a write freeze.
+        if let Some(name) = operation.created_name()
+            && draft.write_freeze.is_none()
+            && self.others().others_count() > 0
+            && let Some(outcome) = self.refusal_of_name(operation, name).await
+        {
+            return Proposed { outcome, certain: true };
+        }
         // Virtual disks have no locks.
         if draft.pass.is_none() && operation.endangered_version().is_some() && self.is_time_in_doubt() {
             match Box::pin(self.is_still_locked(operation)).await {

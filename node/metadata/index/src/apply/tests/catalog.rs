@@ -1,6 +1,6 @@
 //! Tests of the catalog, the partition that stores buckets and users.
 
-use meridian_types::{BucketId, BucketName};
+use meridian_types::{BucketId, BucketName, FeatureLevel};
 
 use crate::buckets::names;
 use crate::testing::{Group, stamp};
@@ -23,7 +23,7 @@ fn create() -> Operation {
 }
 
 fn id(deletions: u32) -> BucketId {
-    BucketId::derive(&name(), deletions)
+    BucketId::of_creation(name().as_str(), deletions, "alice")
 }
 
 #[test]
@@ -64,8 +64,10 @@ fn a_deleted_bucket_keeps_its_row_and_a_recreated_bucket_gets_a_new_id() {
 }
 
 #[test]
-fn concurrent_creates_merge_into_one_bucket_and_record_lost_settings() {
+fn concurrent_creates_of_the_first_level_merge_into_one_bucket_and_record_lost_settings() {
     let (mut a, mut b) = (Group::catalog(1), Group::catalog(2));
+    (a.level, b.level) = (FeatureLevel::FIRST, FeatureLevel::FIRST);
+    let id = |deletions| BucketId::derive(&name(), deletions);
     a.propose(create_as("alice", Versioning::Enabled));
     b.propose(create_as("bob", Versioning::Suspended));
     a.pull(&b);

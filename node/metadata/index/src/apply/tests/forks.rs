@@ -72,7 +72,7 @@ fn the_later_of_two_forks_keeps_its_own_name_for_ever() {
         assert_eq!((row.id, row.settings.document(DocumentKind::Cors)), (second, Some("rules")));
     }
     a.propose(create_bucket());
-    assert_eq!(holder(&a), Some(BucketId::derive(&name(), 0)));
+    assert_eq!(holder(&a), Some(BucketId::of_creation(name().as_str(), 0, "ann")));
     assert!(names::bucket_by_id(&a.kv, first).unwrap().is_some(), "its forks still read it");
 }
 

@@ -27,7 +27,7 @@ fn name() -> BucketName {
 }
 
 fn bucket() -> BucketId {
-    BucketId::derive(&name(), 0)
+    BucketId::of_creation(name().as_str(), 0, "ann")
 }
 
 fn id(number: u8) -> HoldId {

@@ -108,7 +108,7 @@ fn name() -> BucketName {
 }
 
 fn id() -> BucketId {
-    BucketId::derive(&name(), 0)
+    BucketId::of_creation(name().as_str(), 0, "alice")
 }
 
 fn under(attempt: WriteFreezeAttempt, operation: Operation) -> Draft {
@@ -166,11 +166,10 @@ fn a_bucket_is_created_with_its_home_under_a_write_freeze() {
     assert_eq!(created, Outcome::Bucket(BucketOutcome::Created { bucket: id(), existed: false }));
     let row = names::bucket(&catalog.kv, &name()).unwrap().unwrap();
     assert_eq!(row.home(), Some(BucketHome { changed: row.created, datacenter: Some(dc(2)) }));
-    // Another datacenter concurrently creates a bucket with the same name and no home. The merged bucket keeps its
-    // home.
+    // Its owner concurrently creates it without a home in another datacenter. The merged bucket keeps its home.
     let mut other = Group::catalog(2);
     let plain = BucketSettings::default();
-    other.propose(BucketOperation::Create { name: name(), settings: plain, owner: "bob".to_owned() });
+    other.propose(BucketOperation::Create { name: name(), settings: plain, owner: "alice".to_owned() });
     other.pull(&catalog);
     assert_eq!(names::bucket(&other.kv, &name()).unwrap().unwrap().home(), row.home());
 }

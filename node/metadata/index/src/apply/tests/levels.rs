@@ -1,6 +1,6 @@
 //! Tests that a field which a feature level adds to a row reaches every place that carries the row, and none before.
 
-use meridian_types::{BucketId, BucketName, FeatureLevel};
+use meridian_types::{BucketName, FeatureLevel};
 
 use crate::apply::machine::Machine;
 use crate::buckets::names;
@@ -25,7 +25,7 @@ fn with_bucket(level: FeatureLevel) -> Group {
 
 fn change(catalog: &mut Group) {
     let change = SettingChange::Versioning(Versioning::Enabled);
-    catalog.propose(BucketOperation::Change { bucket: BucketId::derive(&name(), 0), change });
+    catalog.propose(BucketOperation::Change { bucket: row(catalog).id, change });
 }
 
 fn row(catalog: &Group) -> BucketRow {

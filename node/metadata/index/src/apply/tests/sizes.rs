@@ -33,7 +33,7 @@ fn with_bucket(datacenter: u8) -> Group {
 }
 
 fn change(change: SettingChange) -> Operation {
-    BucketOperation::Change { bucket: BucketId::derive(&name(), 0), change }.into()
+    BucketOperation::Change { bucket: BucketId::of_creation(name().as_str(), 0, "o"), change }.into()
 }
 
 /// Its first line is short, because that of `Owner` is copied.

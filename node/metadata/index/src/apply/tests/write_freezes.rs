@@ -21,7 +21,7 @@ fn name() -> BucketName {
 }
 
 fn id(deletions: u32) -> BucketId {
-    BucketId::derive(&name(), deletions)
+    BucketId::of_creation(name().as_str(), deletions, "alice")
 }
 
 fn write_freeze(group: &mut Group, bucket: BucketId, attempt: WriteFreezeAttempt, raised: bool) -> Response {

@@ -82,6 +82,7 @@ fn any_bucket() -> impl Strategy<Value = StoredBucket> {
                 state,
                 settings: settings_of(updated),
                 changes: changes_of(updated),
+                creation: None,
                 artificial: None,
             };
             StoredBucket { row, origin: origin_at(updated.timestamp.raw()), cursors: seen(&[(3 - changer, later)]) }
@@ -147,6 +148,7 @@ fn any_user() -> impl Strategy<Value = UserRow> {
             name: "a".to_owned(),
             profile: Profile { id: format!("{raw}"), ..Profile::default() },
             profile_changed: stamp(raw, 1),
+            creation: None,
             access_keys: mapped(&keys, |raw| AccessKey {
                 secret_key: Secret(raw.to_string()),
                 active: true,

@@ -75,7 +75,19 @@ fn bucket_row() -> BucketRow {
     let changes = [(SettingName::Document(DocumentKind::Policy), change)].into();
     let (id, state) = (BucketId::derive(&name, 1), BucketState::Active);
     let (created, updated, owner) = (stamp(4, 1), stamp(9, 2), "alice".to_owned());
-    BucketRow { name, id, deletions: 1, created, updated, owner, state, settings, changes, artificial: None }
+    BucketRow {
+        name,
+        id,
+        deletions: 1,
+        created,
+        updated,
+        owner,
+        state,
+        settings,
+        changes,
+        creation: None,
+        artificial: None,
+    }
 }
 
 fn stable_row() -> StableRow {
@@ -114,6 +126,7 @@ fn user_row() -> UserRow {
         groups: [("g".to_owned(), Register { value: Some(()), changed })].into(),
         standing: Register { value: Some(standing), changed },
         updated: changed,
+        creation: None,
     }
 }
 
