@@ -585,6 +585,12 @@ impl Cluster {
             let line = advice.rsplit_once("`meridian ").map_or("", |(_, line)| line.trim_end_matches('`'));
             self.note(format!("`{line}`: {:?}", self.command(Some(node), line).await.map(drop)));
         }
+        // Two owners have created these names on the sides of a cut, and the operator has seen that.
+        let is_clash = |line: &str| line.contains("NAME TAKEN") && line.contains(" contested-");
+        if status.as_ref().is_err_and(|text| text.lines().any(is_clash)) {
+            let line = "health mute name-taken --for 30d";
+            self.note(format!("`{line}`: {:?}", self.command(Some(node), line).await.map(drop)));
+        }
         let shared = status.as_ref().err().and_then(|text| text.split_once("segments-share-disks ("));
         let place = shared.and_then(|(_, rest)| rest.split([',', ')']).next());
         if let Some(node) = self.nodes().iter().find(|it| Some(it.datacenter.name.as_str()) == place) {

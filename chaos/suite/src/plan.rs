@@ -50,6 +50,9 @@ pub enum Workload {
     /// It is drawn last, so it does not change the rest of a plan.
     #[value(skip)]
     Vdisks,
+    /// It is drawn after all others.
+    #[value(skip)]
+    Names,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -509,6 +512,9 @@ impl Plan {
         if random.chance(100) {
             let begins = Duration::from_millis(random.below(10_000));
             plan.add(Action::Operator(Operation::EnlargeSettings), begins, LEAD, random.next_u64());
+        }
+        if random.chance(300) {
+            plan.add_clients(Workload::Names, random);
         }
         plan
     }

@@ -18,6 +18,7 @@ mod layouts;
 mod leases;
 mod links;
 mod metadata_copies;
+mod names;
 mod nodes;
 mod objects;
 mod outside;
@@ -84,6 +85,7 @@ pub fn all() -> Vec<Scenario> {
         kinds::all,
         layouts::all,
         metadata_copies::all,
+        names::all,
         objects::all,
         outside::all,
         protection::all,

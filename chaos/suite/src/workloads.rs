@@ -4,6 +4,7 @@
 mod conflicts;
 mod inventory;
 mod moments;
+mod names;
 mod registers;
 mod renames;
 mod vdisks;
@@ -25,6 +26,7 @@ use crate::requests::Request;
 
 pub use inventory::{Inventory, Kept, WITNESS_BYTES_MIN};
 pub use moments::Moments;
+pub use names::{ANN, BEN, buckets_of, create_accounts};
 pub use registers::EXPIRY_RULE;
 pub use vdisks::Vdisks;
 
@@ -81,6 +83,7 @@ impl Workloads {
                     vdisks = Some(Rc::clone(&model));
                     model
                 }
+                Workload::Names => create_accounts(cluster).await.map(|()| Rc::<names::Names>::default())?,
                 Workload::Renames => {
                     create_bucket(cluster, "renames").await.map(|()| Rc::<renames::Renames>::default())?
                 }
