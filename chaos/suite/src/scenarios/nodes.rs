@@ -305,14 +305,20 @@ async fn replacement_of_a_node_that_has_just_died(scene: Scene<'_>) -> Result<()
 /// Gossip still misses the node. It runs, so its data moves to other nodes.
 async fn replacement_of_a_node_that_has_just_started(scene: Scene<'_>) -> Result<()> {
     scene.begin().await?;
-    scene.kill("dc-a-3").await?;
-    pass(30).await;
-    scene.start("dc-a-3");
     let asked = scene.node("dc-a-1");
-    let responds = async || scene.command(Some(&asked), "node remove dc-a-3 --dry-run").await.is_ok();
-    scene.as_soon_as("dc-a-3 responds", responds).await?;
-    let nodes = scene.json("dc-a-1", "node list").await;
-    ensure!(row(&nodes, "name", "dc-a-3")["gossip"] == "silent", "gossip was faster than the scenario");
+    // Whether gossip is faster depends on the moment of the start within its round of a second.
+    for tenths in 0.. {
+        ensure!(tenths < 10, "gossip was faster than the scenario");
+        scene.kill("dc-a-3").await?;
+        tokio::time::sleep(Duration::from_millis(30_000 + 100 * tenths)).await;
+        scene.start("dc-a-3");
+        let responds = async || scene.command(Some(&asked), "node remove dc-a-3 --dry-run").await.is_ok();
+        scene.as_soon_as("dc-a-3 responds", responds).await?;
+        if row(&scene.json("dc-a-1", "node list").await, "name", "dc-a-3")["gossip"] == "silent" {
+            break;
+        }
+        scene.settle().await?;
+    }
     let replaced = scene.command(Some(&asked), "node replace dc-a-3 dc-a-4").await;
     ensure!(replaced.is_ok(), "{replaced:?}");
     scene.shown("dc-a-1", "node list", |nodes| row(nodes, "name", "dc-a-3")["state"] == "leaving").await?;
