@@ -3,6 +3,7 @@
 //!
 //! Invariant: what it expects follows from the number of nodes and disks alone, never from a setting.
 
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -117,7 +118,12 @@ impl Operator<'_> {
         if paths.len() < 2 {
             paths.push(disks.add().await?);
         }
-        paths.retain(|path| is_alone || !path.ends_with("/data"));
+        // With siblings, the disk that the node runs on is lost with the node, which is `Part::MetadataDisk`. It is a
+        // data disk if the node has survived the loss of its data directory.
+        let files = cluster.testbed.simulator().context("a simulator")?.disk(self.node.machine.number);
+        let has_copy = |path: &str| files.content(&Path::new(path).join("metadata/metadata.copy")).is_some();
+        let has_moved = !paths.iter().any(|path| path.ends_with("/data"));
+        paths.retain(|path| is_alone || !(path.ends_with("/data") || (has_moved && has_copy(path))));
         let parts: Vec<Part> = paths.into_iter().map(Part::Disk).chain([Part::MetadataDisk]).collect();
         Ok(Some(pick(&mut self.random, &parts).clone()))
     }
