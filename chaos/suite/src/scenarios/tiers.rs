@@ -34,6 +34,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(tier_between_codes, tiered(3, 1)),
         scenario!(tier_follows_a_code_that_a_mirror_has_lost, tiered(2, 3)),
         scenario!(tier_is_lost_with_a_stub_during_its_compaction, tiered(2, 3)),
+        scenario!(tier_is_read_during_an_interrupted_recall, tiered(2, 3)),
         scenario!(tier_under_power_cuts, tiered(2, 3)),
         scenario!(tier_that_fails_is_named, tiered(2, 1)),
         scenario!(tier_stores_other_bytes, tiered(1, 1), UploadNotReadBack),
@@ -165,6 +166,22 @@ async fn tier_is_lost_with_a_stub_during_its_compaction(scene: Scene<'_>) -> Res
     expect_stored(scene, "dc-a,dc-b", (3, 0)).await?;
     scene.kill("dc-a").await?;
     read_all(scene, "dc-b", KEPT.start + 1..KEPT.end).await.map(|()| scene.start("dc-a"))
+}
+
+/// Only the owner has got whole files again. The mirror's node is down, and then the owner too.
+async fn tier_is_read_during_an_interrupted_recall(scene: Scene<'_>) -> Result<()> {
+    begin_tiered(scene).await?;
+    let nodes = stub_first(scene, "dc-b");
+    scene.kill(&nodes[0].machine.name).await?;
+    scene.run("dc-a", "class set STANDARD --layout none").await?;
+    scene.as_soon_as("the owner has whole files", async || stored(scene, "dc-a").1 > 0).await?;
+    pass(3).await;
+    scene.kill("dc-a").await?;
+    for node in &nodes[1..] {
+        read_all(scene, &node.machine.name, KEPT).await?;
+    }
+    scene.start("dc-a,dc-b");
+    Ok(())
 }
 
 async fn tier_under_power_cuts(scene: Scene<'_>) -> Result<()> {

@@ -89,6 +89,11 @@ impl Layouts {
         self.record(volume).is_some_and(|record| record.wants_stubs())
     }
 
+    /// Whether the volume returns to whole files, and this datacenter may have none yet.
+    pub fn is_returning(&self, volume: VolumeId) -> bool {
+        self.record(volume).is_some_and(|record| record.is_released_to_segments() && !record.wants_stubs())
+    }
+
     pub fn has_segments(&self, volume: VolumeId) -> bool {
         self.record(volume).is_some_and(|record| record.coded().next().is_some())
     }

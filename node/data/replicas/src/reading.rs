@@ -41,7 +41,12 @@ impl Replicas {
         {
             return Ok(from_segments().await?);
         }
-        let Some(placement) = placement else { return Err(error.into()) };
+        let Some(placement) = placement else {
+            // A mirror that is being filled again does not know which needles exist.
+            let may_exist = !is_final || inner.volumes.state(fid.volume).is_some_and(|status| !has_all(&status));
+            let is_in_segments = may_exist && inner.layouts.is_returning(fid.volume);
+            return if is_in_segments { Ok(from_segments().await?) } else { Err(error.into()) };
+        };
         let Range { start, end } = range;
         let verb = Verb::Read { key: fid.key, cookie: fid.cookie, start, end };
         let bytes = match Box::pin(inner.request_hedged(fid, &placement, verb, range.len())).await {
