@@ -1,6 +1,7 @@
 """`meridian server` with several directories survives the loss of any one."""
 
 import json
+import os
 import shutil
 import signal
 import subprocess
@@ -207,7 +208,8 @@ def test_the_first_directory_is_removed_with_its_metadata_and_its_keys(drives, i
     with drives.started("d{2...3}" if is_left_out else "d{1...3}"):
         drives.directory = drives.home / "d2"
         assert "is empty and removed" in drives.cli("disk", "remove", "dc-a-1", drives.home / "d1")[1]
-        eventually(lambda: not any(path.is_file() for path in (drives.home / "d1").rglob("*")), 60)
+        # Unlike rglob, os.walk passes over a folder that the node removes meanwhile.
+        eventually(lambda: not any(files for _, _, files in os.walk(drives.home / "d1")), 60)
         eventually(lambda: drives.with_copy() == ["d2", "d3"] and drives.has_all(), 60)
         drives.await_green()
     shutil.rmtree(drives.home / "d3")
