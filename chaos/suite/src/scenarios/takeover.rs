@@ -197,6 +197,8 @@ async fn write_and_balance(scene: Scene<'_>) -> Result<()> {
 async fn takeover_of_four_declared_disks(scene: Scene<'_>) -> Result<()> {
     scene.begin().await?;
     let old = Disks::give(scene, "dc-a-1", 4).await?;
+    // Each datacenter may balance a volume meanwhile, however many there are.
+    write(scene, MANY.end..MANY.end + MANY.len()).await?;
     write_and_balance(scene).await?;
     let stored = old.stored_bytes(scene);
     // Until the replacement, the mirrors of open volumes move as they do during a reboot.
