@@ -180,7 +180,7 @@ async fn tier_is_read_during_an_interrupted_recall(scene: Scene<'_>) -> Result<(
     for node in &nodes[1..] {
         read_all(scene, &node.machine.name, KEPT).await?;
     }
-    scene.start("dc-a,dc-b");
+    scene.start(&format!("dc-a,{}", nodes[0].machine.name));
     Ok(())
 }
 
