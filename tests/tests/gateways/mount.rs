@@ -1,5 +1,5 @@
 //! Tests `meridian mount`. The tests check that files written by programs are visible through S3 and in other
-//! datacenters. Attributes are kept, and locks work across mounts. A mount fails over when its datacenter is down, and
+//! datacenters. Attributes are kept, and locks work across mounts. A writable mount stays in its datacenter, and
 //! its memory stays bounded when nothing can be stored.
 //!
 //! The tests are skipped on machines without FUSE. With `MERIDIAN_TEST_FULL=1`, the outage test stops the Meridian
@@ -172,9 +172,9 @@ async fn programs_use_a_bucket_like_a_disk() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn mounts_share_changes_and_fail_over_to_another_datacenter() -> Result<()> {
+async fn mounts_share_changes_and_only_readers_leave_their_datacenter() -> Result<()> {
     if let Some(why) = lacking() {
-        skipped("mounts_share_changes_and_fail_over_to_another_datacenter", &why);
+        skipped("mounts_share_changes_and_only_readers_leave_their_datacenter", &why);
         return Ok(());
     }
     let mut cluster = Cluster::start(ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) }).await?;
@@ -216,18 +216,20 @@ async fn mounts_share_changes_and_fail_over_to_another_datacenter() -> Result<()
     })
     .await??;
     cluster.wait_replicated("dc-b", &[])?;
+    let reader = Mount::start(&cluster, "shared", "reader", &["--read-only"]).await?;
+    let writer = Mount::start(&cluster, "shared", "writer", &["--retry-for", "2s"]).await?;
     for node in cluster.nodes().into_iter().filter(|node| node.starts_with("dc-a")) {
         cluster.kill(&node)?;
     }
-    let first = one.directory.clone();
+    let (read, written) = (reader.directory.clone(), writer.directory.clone());
     tokio::task::spawn_blocking(move || -> Result<()> {
-        assert_eq!(fs::read_to_string(first.join("sub/f"))?, "before");
-        fs::write(first.join("sub/g"), "after")?;
-        assert_eq!(fs::read_to_string(first.join("sub/g"))?, "after");
+        assert_eq!(fs::read_to_string(read.join("sub/f"))?, "before");
+        // Here it could erase synced writes that dc-b has not received.
+        assert!(fs::write(written.join("sub/f"), "after").is_err());
         Ok(())
     })
     .await??;
-    assert_eq!(cluster.s3("dc-b").get("shared", "sub/g").await?.as_deref(), Some(&b"after"[..]));
+    assert_eq!(cluster.s3("dc-b").get("shared", "sub/f").await?.as_deref(), Some(&b"before"[..]));
     Ok(())
 }
 

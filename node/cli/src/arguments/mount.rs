@@ -47,7 +47,7 @@ pub struct FileLayerArgs {
     /// not respond. Default: the nodes in the ready file.
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     pub s3: Vec<String>,
-    /// Use the nodes of this datacenter first; NFS uses no others. It must be listed in the ready file.
+    /// The datacenter to use, instead of the first one of the ready file. Only a read-only mount moves to others.
     #[arg(long, value_name = "DC")]
     pub datacenter: Option<String>,
     /// Memory for written bytes that are not stored yet, shared by all open files. Writers wait when it is full.

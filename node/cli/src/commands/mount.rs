@@ -43,8 +43,9 @@ pub async fn mount(connection: &ConnectionArgs, args: &MountArgs) -> Result<Exit
         return in_background();
     }
     let pressure = Arc::new(Notify::new());
-    let (store, user) =
-        (file_store(connection, &args.files, Reach::Everywhere)?, (getuid().as_raw(), getgid().as_raw()));
+    // Another datacenter may not have the last synced writes, and the next save there would erase them.
+    let reach = if args.read_only { Reach::Everywhere } else { Reach::OneDatacenter };
+    let (store, user) = (file_store(connection, &args.files, reach)?, (getuid().as_raw(), getgid().as_raw()));
     let (tree, mut content, is_past) = file_layer(store, &args.source, &args.files, user).await?;
     let waiting = Arc::clone(&pressure);
     content.on_pressure = Arc::new(move || waiting.notify_one());

@@ -1,6 +1,5 @@
-//! The S3 endpoints of a mount. The list begins with the nodes of the nearest datacenter. The mount uses the first
-//! endpoint in the list that responds. A mount therefore survives the failure of a node. If the whole datacenter fails,
-//! the mount continues with the files that another datacenter has (docs/files.md).
+//! The S3 endpoints of a mount. The mount uses the first endpoint in the list that responds, and so survives the
+//! failure of a node (docs/files.md).
 //!
 //! Invariants: each request has a deadline. After a switch to another endpoint, the first endpoint is tried again
 //! periodically. A request to a failed endpoint may take a long time, so only one request is sent to the first endpoint
