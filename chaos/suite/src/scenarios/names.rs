@@ -82,7 +82,13 @@ async fn two_accounts_create_a_bucket_during_a_cut(scene: Scene<'_>) -> Result<(
             let get = |bucket: &str, size: usize, by| Request::s3("GET", format!("/{bucket}/{size}")).by(by);
             scene.call(place, get("photos", 1, ANN), 200).await?;
             scene.call(place, get("photos", 2, ANN), 404).await?;
-            scene.call(place, get("photos", 1, BEN), 403).await?;
+            scene.call(place, get("photos", 1, BEN), 404).await?;
+            scene.call(place, get("photos", 2, BEN), 200).await?;
+            let listed = scene.call(place, Request::s3("GET", "/photos").by(BEN), 200).await?.listed();
+            ensure!(listed.keys().eq(["2"]), "the later owner lists {listed:?}");
+            let copy = Request::s3("PUT", "/photos/copy").header("x-amz-copy-source", "photos/2");
+            scene.call(place, copy.by(BEN), 200).await?;
+            scene.call(place, Request::s3("DELETE", "/photos/copy").by(BEN), 204).await?;
             scene.call(place, get("photos", 1, Sender::Anonymous), 403).await?;
             scene.call(place, get(&aside, 2, Sender::Anonymous), 200).await?;
             scene.call(place, Request::s3("GET", format!("/{aside}")).by(ANN), 403).await?;

@@ -13,6 +13,7 @@ mod keep_alive;
 mod minio;
 pub(crate) mod observe;
 mod operations;
+mod own_names;
 mod remote_ack;
 mod respond;
 mod unauthenticated;

@@ -16,6 +16,7 @@ pub(crate) mod past_names;
 mod remote_clients;
 pub(crate) mod remotes;
 pub(crate) mod retainer;
+mod set_aside;
 pub(crate) mod takeover;
 pub(crate) mod vdisks;
 pub(crate) mod write_freezing;
@@ -27,7 +28,7 @@ use meridian_boxed::boxed;
 use meridian_control::{Control, ControlError};
 use meridian_index::{
     BucketOperation, BucketOutcome, BucketRange, BucketRow, BucketSettings, DocumentKind, Having, Outcome,
-    SettingChange, UserRow, WriteFreezeAttempt, queries, query,
+    SettingChange, WriteFreezeAttempt, queries, query,
 };
 use meridian_rows::{
     Ack, BudgetOf, ObjectError, RequestTrace, Rows, index_error, meta_error, refusal, require, unexpected,
@@ -73,6 +74,7 @@ struct Node {
     retainer: OnceLock<Arc<dyn Retainer>>,
     /// The rows of `bucket_or_past` for names with a moment.
     past_cache: BucketCache,
+    aside_names: Mutex<set_aside::AsideNames>,
     remotes: Arc<RemoteClients>,
     /// This node's running attempts to delete or move a bucket. There is at most one attempt per bucket
     /// (freeze-bucket-everywhere).
@@ -101,6 +103,7 @@ impl Buckets {
                 owner_limits,
                 retainer: OnceLock::new(),
                 past_cache: BucketCache::default(),
+                aside_names: Mutex::default(),
                 remotes,
                 write_freezing,
             }),
@@ -271,16 +274,6 @@ impl Buckets {
     #[boxed]
     pub async fn buckets_with(&self, settings: &[Having]) -> Result<Vec<BucketRow>, ObjectError> {
         self.rows.query_noted(PartitionId::CATALOG, query::BucketsWith { settings: settings.to_vec() }).await
-    }
-
-    /// Up to `limit` buckets whose name another owner has taken, and the users of which that is true. They are read
-    /// without a quorum if this node has the catalog.
-    ///
-    /// # Errors
-    /// `Unavailable`.
-    #[boxed]
-    pub async fn set_aside(&self, limit: usize) -> Result<(Vec<BucketRow>, Vec<UserRow>), ObjectError> {
-        self.rows.meta().query_applied(PartitionId::CATALOG, query::SetAside { limit }).await.map_err(meta_error)
     }
 
     /// # Errors

@@ -4,6 +4,7 @@
 //! style), so that an IP address or an unknown alias is never mistaken for a bucket.
 
 use std::borrow::Cow;
+use std::sync::OnceLock;
 
 use http::header::HOST;
 use http::{HeaderMap, Uri};
@@ -24,6 +25,8 @@ pub(crate) struct Domains(Vec<String>);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Target {
     bucket: Option<String>,
+    /// The bucket that the request is served from instead.
+    redirected: OnceLock<String>,
     /// The percent-decoded key. It is empty if the request names no object.
     key: String,
     /// The bucket is part of the host.
@@ -77,11 +80,11 @@ impl Target {
         let path = path.strip_prefix('/').unwrap_or(&path);
         if let Some(bucket) = domains.bucket(host_of(headers, uri)) {
             let bucket = Some(bucket.to_ascii_lowercase()); // host names are case-insensitive
-            return Self { bucket, key: path.to_owned(), is_virtual_host: true, is_unreadable };
+            return Self { bucket, key: path.to_owned(), is_virtual_host: true, is_unreadable, ..Self::default() };
         }
         let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
         let bucket = (!path.is_empty()).then(|| bucket.to_owned());
-        Self { bucket, key: key.to_owned(), is_virtual_host: false, is_unreadable }
+        Self { bucket, key: key.to_owned(), is_virtual_host: false, is_unreadable, ..Self::default() }
     }
 
     pub fn named(bucket: String, key: String) -> Self {
@@ -89,7 +92,21 @@ impl Target {
     }
 
     pub fn bucket(&self) -> Option<&str> {
-        self.bucket.as_deref()
+        self.redirected.get().or(self.bucket.as_ref()).map(String::as_str)
+    }
+
+    /// Call this at most once, before the request is authorised.
+    pub fn redirect(&self, bucket: String) {
+        let _ = self.redirected.set(bucket);
+    }
+
+    /// The part of the URI's `path` after the bucket, if that path does not begin with `bucket()`.
+    pub fn path_without_bucket<'p>(&self, path: &'p str) -> Option<&'p str> {
+        match self.redirected.get() {
+            _ if self.is_virtual_host => Some(path),
+            Some(_) => Some(path.match_indices('/').nth(1).map_or("", |(slash, _)| &path[slash..])),
+            None => None,
+        }
     }
 
     /// Empty if no object is named.

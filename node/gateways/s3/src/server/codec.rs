@@ -155,14 +155,14 @@ fn uri_for_s3s(uri: &Uri, context: &RequestContext) -> S3Result<Uri> {
         name == SIGNATURE_PARAMETER || name == SIGNATURE_PARAMETER_V2 || (is_number && value.is_empty())
     };
     let query = uri.query().unwrap_or_default();
-    let bucket = context.target.bucket().filter(|_| context.target.is_virtual_host);
+    let bucket = context.target.bucket().zip(context.target.path_without_bucket(uri.path()));
     if bucket.is_none() && !parameters(query).any(is_hidden) {
         return Ok(uri.clone());
     }
-    let bucket = bucket.map(|bucket| format!("/{bucket}")).unwrap_or_default();
+    let path = bucket.map_or_else(|| uri.path().to_owned(), |(bucket, rest)| format!("/{bucket}{rest}"));
     let pairs = query.split('&').filter(|pair| !parameters(pair).any(is_hidden));
     let query = pairs.collect::<Vec<_>>().join("&");
-    let target = format!("{bucket}{}?{query}", uri.path());
+    let target = format!("{path}?{query}");
     target.parse().map_err(|_| error(S3ErrorCode::InvalidURI, "Couldn't parse the specified URI."))
 }
 

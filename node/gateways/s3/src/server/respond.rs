@@ -53,6 +53,7 @@ use crate::server::forward::{Forward, Forwarded, Why, bodiless, forwarded, names
 use crate::server::home::home_elsewhere;
 use crate::server::minio::{MinioApi, names_events};
 use crate::server::observe::{RequestObserver, RequestReport};
+use crate::server::own_names::lead_to_own_buckets;
 use crate::server::remote_ack::{acknowledged, requested_ack};
 use crate::server::unauthenticated::is_proven_by_head;
 
@@ -354,6 +355,9 @@ impl Responder {
         let chunks = self.authentication.verify(&parts, claim, context).await?.finish(&mut parts)?;
         if parts.method == Method::PUT {
             copy_source::normalize(&mut parts, context.target.bucket().filter(|_| context.target.is_virtual_host));
+        }
+        if let Some(objects) = self.objects() {
+            lead_to_own_buckets(objects, &mut parts, context);
         }
         let operation = operation.with_headers(&parts.headers);
         let (body, document) = self.admission.admit_body(&parts, operation, body, chunks, context)?;
