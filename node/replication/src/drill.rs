@@ -262,6 +262,7 @@ fn described(mutation: Mutation, mut name_of: impl FnMut(BucketId) -> String) ->
         Mutation::Annotated { bucket, key, .. } | Mutation::Stranded { bucket, key, .. } => {
             write("change", name_of(bucket), key.to_string())
         }
+        Mutation::HandedOver { bucket, .. } => write("handover", name_of(bucket), String::new()),
         Mutation::Bucket(row) => write("bucket", row.name.to_string(), String::new()),
         Mutation::Table(row) => {
             let (kind, name) = row.kind_and_name();

@@ -1,6 +1,7 @@
 //! Client requests that need another node or datacenter: they are forwarded, or they fetch, delete or freeze there.
 
 mod counts;
+pub(crate) mod deciders;
 mod forward;
 pub(crate) mod names;
 mod remote;

@@ -29,10 +29,11 @@ use meridian_wire::replication::{
     AdminReply, AdminRequest, AwaitReply, AwaitRequest, BootReply, BootRequest, CloseLinksReply, CloseLinksRequest,
     CloseNodeRequest, CloseReply, CloseRequest, ConflictsReply, ConflictsRequest, CopyPartitionReply,
     CopyPartitionRequest, CountAsEmptyReply, CountAsEmptyRequest, DatacentersReply, DatacentersRequest, DisksReply,
-    DisksRequest, ExplainReply, ExplainRequest, HelloReply, HelloRequest, MirrorsRequest, OwedMirrorsReply,
-    OwedMirrorsRequest, PullLogsReply, PullLogsRequest, RemainsRequest, ReserveNameReply, ReserveNameRequest,
-    StatusReply, StatusRequest, SweepReply, SweepRequest, VerificationReply, VerificationRequest, VolumesReply,
-    VolumesRequest, WriteFreezeOutcomeReply, WriteFreezeOutcomeRequest, WriteFreezeReply, WriteFreezeRequest,
+    DisksRequest, ExplainReply, ExplainRequest, HandOverReply, HelloReply, HelloRequest, LendMandateRequest,
+    MirrorsRequest, MoveDeciderRequest, OwedMirrorsReply, OwedMirrorsRequest, PullLogsReply, PullLogsRequest,
+    RemainsRequest, ReserveNameReply, ReserveNameRequest, StatusReply, StatusRequest, SweepReply, SweepRequest,
+    VerificationReply, VerificationRequest, VolumesReply, VolumesRequest, WriteFreezeOutcomeReply,
+    WriteFreezeOutcomeRequest, WriteFreezeReply, WriteFreezeRequest,
 };
 use meridian_wire::{LocalNode, Members, Parts, Peer, PeerCertificates, fields, in_parts};
 use tonic::{Request, Response, Status};
@@ -41,7 +42,7 @@ use crate::driver::Replication;
 use crate::error::ReplicationError;
 use crate::peers::{remains_to_wire, request_id_of};
 use crate::progress::NOT_CLOSED;
-use crate::requests::{names, write_freezes};
+use crate::requests::{deciders, names, write_freezes};
 use crate::service::logs::LogServer;
 use crate::service::volume_lists::VolumeLists;
 use crate::status::ConflictQuery;
@@ -380,6 +381,19 @@ impl ReplicationRpc for ReplicationService {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         let peer = self.peer(&shown, request.caller.as_ref())?;
         names::reserve_here(&self.served()?.replication.local, &request, peer.datacenter).await.map(Response::new)
+    }
+
+    async fn lend_mandate(&self, request: Request<LendMandateRequest>) -> Result<Response<HandOverReply>, Status> {
+        let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
+        let (peer, replication) = (self.peer(&shown, request.caller.as_ref())?, &self.served()?.replication);
+        deciders::lend_here(&replication.local, &replication.peers, &request, peer.datacenter).await.map(Response::new)
+    }
+
+    async fn move_decider(&self, request: Request<MoveDeciderRequest>) -> Result<Response<HandOverReply>, Status> {
+        let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
+        self.peer(&shown, request.caller.as_ref())?;
+        let replication = &self.served()?.replication;
+        deciders::move_here(&replication.local, &replication.peers, &request).await.map(Response::new)
     }
 
     async fn remains(&self, request: Request<RemainsRequest>) -> Result<Response<Parts>, Status> {

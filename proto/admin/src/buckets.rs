@@ -25,6 +25,9 @@ pub struct BucketInfo {
     pub class: Option<String>,
     /// The only datacenter that accepts writes to the bucket; `None`: all accept them.
     pub home: Option<String>,
+    /// The datacenter that decides conditional writes; `None`: each decides those that it receives.
+    #[serde(default)]
+    pub decider: Option<String>,
     /// `None` unless the bucket is a cloud drive.
     #[serde(default)]
     pub drive: Option<DriveInfo>,
@@ -101,6 +104,14 @@ pub struct BucketClassRequest {
 pub struct BucketHomeRequest {
     /// The name of a datacenter, or `none`: every datacenter accepts writes.
     pub home: String,
+}
+
+/// A request to change where the conditional writes of a bucket are decided.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BucketConditionsRequest {
+    /// The name of a datacenter, or `local`: each decides those that it receives.
+    pub conditions: String,
 }
 
 /// The result of a takeover of a bucket's home.

@@ -7,9 +7,9 @@ use crate::client::{AdminRequest, Call, DEADLINE_SECONDS, Pending, decoded};
 use crate::{
     AccessExplanation, AccessQuestion, ActiveRequest, ActivityQuery, ActivityStep, AddedDatacenter, AddedNode, AllJobs,
     AttachVdisk, Attachment, BacklogPage, BacklogParameters, BackupDestinations, BackupKeyPage, BackupKeysQuery,
-    BackupQuery, BackupRequest, BackupRestoreRequest, BucketChangeRequest, BucketClassRequest, BucketHistory,
-    BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest, BucketRights, ChangeRequest, ClassInfo,
-    ClassRequest, CloneVdisk, CompareRequest, ComparisonListing, ConflictPage, ConflictsParameters, Created,
+    BackupQuery, BackupRequest, BackupRestoreRequest, BucketChangeRequest, BucketClassRequest, BucketConditionsRequest,
+    BucketHistory, BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest, BucketRights, ChangeRequest,
+    ClassInfo, ClassRequest, CloneVdisk, CompareRequest, ComparisonListing, ConflictPage, ConflictsParameters, Created,
     DatacenterEntry, DatacenterListing, DatacenterNodes, DepartureProgress, DepartureRequest, DetachVdisk, DiffPage,
     DiffQuery, DiskListing, DiskRequest, Done, DrainRequest, DrillPosition, DriveSettings, Duplicates, EventRule,
     ExplainParameters, Explanation, FailedOver, FallBackPage, ForkRequest, GroupInfo, GroupRequest, HealthEvent,
@@ -264,6 +264,8 @@ calls! {
     PUT "buckets/{bucket}/home" move_bucket_home(bucket) body BucketHomeRequest -> BucketInfo;
     /// Take over from an unreachable home
     POST "buckets/{bucket}/takeover" take_over_bucket(bucket) body BucketHomeRequest -> TakenOver, 60 s;
+    /// Choose where conditional writes are decided
+    PUT "buckets/{bucket}/conditions" set_bucket_conditions(bucket) body BucketConditionsRequest -> BucketInfo;
     /// Limit what a bucket stores
     PUT "buckets/{bucket}/quota" set_bucket_quota(bucket) body QuotaInfo -> BucketInfo;
     /// Show the floors and ceilings of the owner

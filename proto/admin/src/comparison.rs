@@ -237,6 +237,9 @@ pub struct Explanation {
     pub bucket: String,
     pub key: String,
     pub partition: u16,
+    /// The datacenter that decides the bucket's conditional writes; `None`: each decides those that it receives.
+    #[serde(default)]
+    pub decider: Option<String>,
     pub versions: Vec<VersionAt>,
     /// A summary in one sentence.
     pub verdict: String,

@@ -302,6 +302,12 @@ pub enum Planted {
     LateWriteNotListed,
     /// The partitions of a home that was taken over go on accepting writes (old-home-steps-down).
     OldHomeStays,
+    /// Every datacenter decides the conditional writes that reach its partitions (`one-winner`).
+    MandateIgnored,
+    /// The new holder of a mandate does not wait for the writes that the earlier holders had (`one-winner`).
+    MandateBeforeWrites,
+    /// A conditional delete wins against writes that it has not seen (`derived-follows-read`).
+    MatchedDeleteIsOrdinary,
     /// Buckets and users that two owners create under one name become one (`no-shared-name`).
     OwnersMerged,
     /// A creator does not wait while another datacenter has reserved the name (`creators-ask-first`).
@@ -454,6 +460,9 @@ impl Planted {
         Planted::UnseenSnapshotLockIgnored,
         Planted::LateWriteNotListed,
         Planted::OldHomeStays,
+        Planted::MandateIgnored,
+        Planted::MandateBeforeWrites,
+        Planted::MatchedDeleteIsOrdinary,
         Planted::OwnersMerged,
         Planted::ReservationIgnored,
         Planted::ForkDeleteLeavesNoMarker,

@@ -90,6 +90,8 @@ pub enum RecordKind {
     KnownCluster = 210,
     SecondStore = 211,
     ReservationsRow = 212,
+    MandateRow = 213,
+    AskerRunRow = 214,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

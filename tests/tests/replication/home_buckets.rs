@@ -86,6 +86,8 @@ async fn conditional_writes_are_atomic_across_datacenters() -> Result<()> {
         listed.iter().filter_map(|row| Some((row["name"].as_str()?, row["home"].as_str()))).collect();
     ensure!(homes == [(BUCKET, Some("dc-b")), (PLAIN, None)].into(), "{homes:?}");
 
+    let local = command_at(&linked.cluster, "dc-a", &["bucket", "set", PLAIN, "--conditions", "local"]).await?;
+    ensure!(local.status.success(), "{local:?}");
     // Slow down the links. A datacenter that evaluated the condition locally would then not yet know of the competing
     // writes, and the race would have several winners.
     linked.all_links().for_each(|link| link.set_delay(Direction::Backward, Duration::from_millis(60)));
@@ -105,7 +107,7 @@ async fn conditional_writes_are_atomic_across_datacenters() -> Result<()> {
         ensure!(swapped.len() == 1, "round {round}: expected one winner, got {swapped:?}");
         doubles += usize::from(winners(&race(&all, PLAIN, &key, ABSENT).await?).len() > 1);
     }
-    ensure!(doubles > 0, "a bucket without a home had one winner each time: this test shows nothing");
+    ensure!(doubles > 0, "a bucket with local conditions had one winner each time: this test shows nothing");
 
     // Other changes of the bucket are forwarded to the home too.
     let tags = "<Tagging><TagSet><Tag><Key>k</Key><Value>v</Value></Tag></TagSet></Tagging>";

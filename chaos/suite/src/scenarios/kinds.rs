@@ -141,6 +141,7 @@ impl Trial<'_> {
                 let name = "ServerSideEncryptionConfiguration";
                 vec![setting("encryption", &format!("<{name}>{rule}</{name}>"))]
             }
+            Capability::Decider => return command(format!("bucket set {bucket} --conditions dc-a")),
             Capability::Home => return command(format!("bucket set {bucket} --home dc-a")),
             Capability::Versioning => vec![setting("versioning", VERSIONING)],
             Capability::ObjectLock => {

@@ -205,7 +205,7 @@ pub enum BucketCommand {
         /// The storage class of objects that name none.
         #[arg(long, value_name = "NAME")]
         class: Option<String>,
-        /// The home: the datacenter that accepts all writes, so that conditional writes hold across the whole cluster.
+        /// The home: the datacenter that accepts all writes, so that no two of them conflict.
         #[arg(long, value_name = "DATACENTER")]
         home: Option<String>,
         /// Make it a cloud drive, which shows this existing bucket of a remote. Writes and deletes go back to it. All
@@ -268,9 +268,13 @@ pub enum BucketCommand {
         /// it may accept more. Stop its clients first.
         #[arg(long, requires = "home", conflicts_with_all = [
             "owner", "replication", "default_replication", "class", "quota", "quota_objects", "max_loss",
-            "cache_size", "opaque_etags", "history",
+            "cache_size", "opaque_etags", "history", "conditions",
         ])]
         force: bool,
+        /// The datacenter that decides conditional writes, until it follows a writer in another one. With `local`, each
+        /// decides for itself, also in a cut, and two writers can both win.
+        #[arg(long, value_name = "DATACENTER|local", group = "change")]
+        conditions: Option<String>,
         /// How much of a cloud drive is kept here, not counting unconfirmed writes.
         #[arg(long, value_name = "SIZE", group = "change", value_parser = parse_size)]
         cache_size: Option<u64>,

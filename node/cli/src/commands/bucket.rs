@@ -9,14 +9,15 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use meridian_admin_api::{
-    AdminApi, BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketOwnerRequest,
-    BucketRequest, DriveInfo, DriveSettings, Duplicates, ForkRequest, LossBudgetInfo, WindowRequest, WritesAtRisk,
+    AdminApi, BucketChangeRequest, BucketClassRequest, BucketConditionsRequest, BucketHomeRequest, BucketInfo,
+    BucketOwnerRequest, BucketRequest, DriveInfo, DriveSettings, Duplicates, ForkRequest, LossBudgetInfo,
+    WindowRequest, WritesAtRisk,
 };
 use meridian_admin_client::AdminClient;
 use meridian_types::{short_bytes, short_duration};
 
 use self::events::events;
-use super::inspect::time_of;
+use super::inspect::{decided_in, time_of};
 use crate::arguments::{BucketCommand, ConnectionArgs, Limit};
 use crate::commands::snapshots;
 use crate::commands::usage::{self, HEADER};
@@ -58,6 +59,7 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
             default_replication,
             class,
             home,
+            conditions,
             cache_size,
             opaque_etags,
             quota,
@@ -83,6 +85,9 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
             }
             if let Some(home) = home {
                 changed = Some(client.move_bucket_home(&name, &BucketHomeRequest { home }).await?);
+            }
+            if let Some(conditions) = conditions {
+                changed = Some(client.set_bucket_conditions(&name, &BucketConditionsRequest { conditions }).await?);
             }
             if quota.is_some() || quota_objects.is_some() {
                 let known = match &changed {
@@ -187,6 +192,7 @@ fn described(bucket: &BucketInfo) -> String {
         ("Versioning", bucket.versioning.clone()),
         ("Replica code", bucket.replication.clone().unwrap_or_else(|| "that of its class".to_owned())),
         ("Home", bucket.home.clone().unwrap_or_else(|| "every datacenter".to_owned())),
+        ("Conditional writes", decided_in(bucket.decider.as_deref())),
         ("May lose", max_loss(bucket)),
         ("Configurations", configurations.unwrap_or_else(|| "none".to_owned())),
     ];

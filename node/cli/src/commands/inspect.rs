@@ -20,6 +20,10 @@ fn bucket_and_key(object: &str) -> Result<(&str, &str), UsageError> {
     names.ok_or_else(|| UsageError(format!("{object:?} is not BUCKET/KEY")))
 }
 
+pub(super) fn decided_in(decider: Option<&str>) -> String {
+    format!("decided in {}", decider.unwrap_or("each datacenter, so two writers can both win"))
+}
+
 /// Prints the version of BUCKET/KEY that each datacenter has.
 pub async fn replication_explain(connection: &ConnectionArgs, object: &str) -> Result<ExitCode> {
     let (bucket, key) = bucket_and_key(object)?;
@@ -30,8 +34,12 @@ pub async fn replication_explain(connection: &ConnectionArgs, object: &str) -> R
         return Ok(ExitCode::SUCCESS);
     }
     say(format!(
-        "{}/{}   partition {}   {}\n",
-        explanation.bucket, explanation.key, explanation.partition, explanation.verdict
+        "{}/{}   partition {}   {}\nConditional writes: {}.\n",
+        explanation.bucket,
+        explanation.key,
+        explanation.partition,
+        explanation.verdict,
+        decided_in(explanation.decider.as_deref())
     ))?;
     let mut rows = table(&["DC", "STATE", "WRITTEN IN", "AT", "SIZE", "ETAG", "BYTES HERE", "WINS", "REASON"]);
     for version in explanation.versions {

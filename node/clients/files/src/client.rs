@@ -39,6 +39,9 @@ use crate::error::FileError;
 use crate::media::{kept_header, media_type};
 use crate::text::{form_decoded, percent_decoded, percent_encoded};
 
+/// The header with which a write is decided where it arrives, so that files can be saved while the datacenter is cut
+/// off.
+pub const LOCAL_CONDITIONS: (&str, &str) = ("meridian-conditions", "local");
 const METADATA_PREFIX: &str = "x-amz-meta-";
 const KEEP_HEADER: &str = "x-meridian-keep";
 const VERSION_HEADER: &str = "x-amz-version-id";
@@ -601,6 +604,9 @@ impl Client {
         let mut request = Request::builder().method(method).uri(format!("{}{path}", self.transport.endpoint()));
         for (name, value) in headers {
             request = request.header(*name, value.as_bytes()); // metadata may be non-ASCII
+        }
+        if !method.is_safe() {
+            request = request.header(LOCAL_CONDITIONS.0, LOCAL_CONDITIONS.1);
         }
         if matches!(*method, Method::PUT | Method::POST) {
             request = request.header(CONTENT_LENGTH, body.len()); // hyper sends none for an empty body

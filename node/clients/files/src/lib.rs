@@ -41,7 +41,7 @@ mod write_buffer;
 
 pub use attributes::{FileAttributes, FileKind, Owner, SETGID};
 pub use budget::{BudgetId, Grant, WriteBudget};
-pub use client::{Client, ObjectHead, Transport};
+pub use client::{Client, LOCAL_CONDITIONS, ObjectHead, Transport};
 pub use content::{ContentConfig, FileContent, HeldFile};
 pub use error::FileError;
 pub use extents::Extents;

@@ -39,3 +39,9 @@ pub enum ForeignError {
     #[error("no datacenter has it: {reason}")]
     NotFound { reason: String },
 }
+
+impl ForeignError {
+    pub fn no_member(datacenter: meridian_types::DatacenterId) -> Self {
+        Self::NotFound { reason: format!("datacenter {datacenter} is not a member of this cluster") }
+    }
+}

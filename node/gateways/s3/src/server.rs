@@ -7,6 +7,7 @@ mod addressing;
 mod admission;
 mod codec;
 pub(crate) mod config;
+mod deciders;
 pub(crate) mod forward;
 mod home;
 mod keep_alive;

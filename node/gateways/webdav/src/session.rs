@@ -193,6 +193,7 @@ impl Session {
     fn signed(&self, call: &Call, service: &str, payload: &PayloadClaim, body: Body) -> Result<Request<Body>, String> {
         let uri = format!("{}{}", self.transport.endpoint(), call.path);
         let mut request = Request::builder().method(&call.method).uri(uri);
+        request = request.header(meridian_files::LOCAL_CONDITIONS.0, meridian_files::LOCAL_CONDITIONS.1);
         for (name, value) in &call.headers {
             request = request.header(name.as_str(), value.as_bytes()); // metadata may be non-ASCII
         }

@@ -8,6 +8,7 @@
 mod adopt;
 mod buckets;
 mod correct;
+mod deciders;
 mod derived;
 mod drives;
 mod edits;

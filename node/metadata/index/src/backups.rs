@@ -85,7 +85,9 @@ impl Cause {
     fn of(mutation: &Mutation) -> Self {
         match mutation {
             // Renames have a mark.
-            Mutation::Derived { row, mark: None, .. } if row.restored_at().is_none() => Self::Expiry,
+            Mutation::Derived { row, mark: None, is_of_client: false, .. } if row.restored_at().is_none() => {
+                Self::Expiry
+            }
             Mutation::Object { .. } | Mutation::Moved { .. } | Mutation::Derived { .. } => Self::Client,
             Mutation::Removed { .. }
             | Mutation::Annotated { .. }
@@ -93,6 +95,7 @@ impl Cause {
             | Mutation::Renamed { .. }
             | Mutation::Copied { .. }
             | Mutation::Stranded { .. }
+            | Mutation::HandedOver { .. }
             | Mutation::Bucket(_)
             | Mutation::Holds(_)
             | Mutation::Table(_) => Self::Other,

@@ -275,7 +275,11 @@ fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
             let body = row.kind.body()?;
             Some(ObjectEvent { size: body.size, etag: body.etag.clone(), ..event(kind, bucket, key, version)? })
         }
-        Mutation::Stranded { .. } | Mutation::Bucket(_) | Mutation::Table(_) | Mutation::Holds(_) => None,
+        Mutation::Stranded { .. }
+        | Mutation::HandedOver { .. }
+        | Mutation::Bucket(_)
+        | Mutation::Table(_)
+        | Mutation::Holds(_) => None,
     }
 }
 

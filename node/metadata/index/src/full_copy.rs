@@ -22,6 +22,7 @@ enum Kept {
 /// The prefixes of the rows that are copied besides those of tables. All other rows are local to a datacenter, or are
 /// derived from the copied rows.
 const COPIED: &[(&[u8], Kept)] = &[
+    (keys::MANDATES, Kept::Partitions),
     (keys::MOVED, Kept::Partitions),
     (keys::RENAMES, Kept::Partitions),
     (keys::BUCKETS, Kept::Catalog),

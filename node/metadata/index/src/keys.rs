@@ -353,8 +353,16 @@ pub(crate) fn takeover(bucket: BucketId, from: DatacenterId) -> Vec<u8> {
     join(TAKEOVERS, &[&bucket.0, &[from.get()]])
 }
 
-/// The bucket of a row of `write_freeze` or `open_write_freeze`.
-pub(crate) fn parse_write_freeze(row: &[u8]) -> Option<BucketId> {
+pub(crate) fn mandate(bucket: BucketId) -> Vec<u8> {
+    join(MANDATES, &[&bucket.0])
+}
+
+pub(crate) fn asker_run(bucket: BucketId) -> Vec<u8> {
+    join(ASKER_RUNS, &[&bucket.0])
+}
+
+/// The bucket of a row of `write_freeze`, `open_write_freeze` or `mandate`.
+pub(crate) fn parse_bucket_row(row: &[u8]) -> Option<BucketId> {
     Some(BucketId(row.get(1..)?.try_into().ok()?))
 }
 

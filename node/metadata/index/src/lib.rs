@@ -24,6 +24,7 @@ mod conflicts;
 #[cfg(test)]
 mod convergence_tests;
 mod creations;
+mod deciders;
 mod drives;
 mod error;
 mod events;
@@ -89,6 +90,8 @@ pub use comparison::{
 };
 pub use conflicts::{ConflictRow, LostWrite};
 pub use creations::Creation;
+pub use deciders::askers::{AskerRun, FOLLOW_AFTER_MS, is_only_writer};
+pub use deciders::{Decided, HandOver, Mandate, Sites, Succession};
 pub use drives::row::DriveStep;
 pub use drives::{DriveRow, drives};
 pub use error::IndexError;

@@ -54,6 +54,7 @@ impl DocumentKind {
             | Self::StorageClass
             | Self::Fork
             | Self::OwnerLimits => 8,
+            Self::Decider | Self::LocalConditions => 1,
         };
         kib << 10
     }
@@ -94,6 +95,7 @@ impl Operation {
             | Self::Recovery(_)
             | Self::Restore(_)
             | Self::Hold(_)
+            | Self::HandOver(_)
             | Self::Catalog(_) => Ok(()),
         }
     }

@@ -726,6 +726,10 @@ impl Meta {
 
     /// The feature level that rows, commands and log entries may use.
     pub fn feature_level(&self) -> FeatureLevel {
+        // A node that has just started must not fall back to the behaviour of an older level.
+        if self.inner.level.get() < FeatureLevel::NEWEST {
+            self.raise_feature_level(FeatureLevel::FIRST);
+        }
         self.inner.level.get()
     }
 

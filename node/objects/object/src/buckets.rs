@@ -6,6 +6,7 @@
 
 mod cache;
 pub(crate) mod classes;
+pub(crate) mod deciders;
 mod delete;
 pub(crate) mod duplicates;
 pub(crate) mod event_rules;

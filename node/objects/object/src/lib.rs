@@ -87,7 +87,8 @@ pub use meridian_index::{
 pub use meridian_remote::{RemoteSettings, SENDER_HEADER, Traffic as RemoteTraffic};
 pub use meridian_replicator::{LossBudget, RequestKind, Requester, WhenUnreachable, WhenUnreachableError};
 pub use meridian_rows::{
-    ACK_HEADER, AFTER_HEADER, Ack, BudgetEvent, FailedCondition, ForeignBytes, NAME_WAIT, NameReply, ObjectError,
-    OtherDatacenters, RefusalCode, RequestSender, RequestTrace, VersionName, WRITTEN_HEADER, WriteFreezePosition,
-    WriteFreezeReport, WriteFreezeStep, WrittenPositions, WrittenPositionsError, require, reserve_name,
+    ACK_HEADER, AFTER_HEADER, Ack, BudgetEvent, DECIDED_FOR_HEADER, FailedCondition, ForeignBytes, NAME_WAIT,
+    NameReply, ObjectError, OtherDatacenters, RefusalCode, RequestSender, RequestTrace, VersionName, WRITTEN_HEADER,
+    WriteFreezePosition, WriteFreezeReport, WriteFreezeStep, WrittenPositions, WrittenPositionsError,
+    decider_unreachable, hand_over, move_decider, require, reserve_name,
 };

@@ -40,6 +40,7 @@ use meridian_workers::Workers;
 
 use crate::acks::Acks;
 use crate::buckets::Buckets;
+use crate::buckets::deciders::{Following, HandOvers};
 use crate::buckets::left_write_freezes::LeftWriteFreezes;
 use crate::buckets::takeover::FormerHomes;
 use crate::encryption::DataKeys;
@@ -155,6 +156,8 @@ impl Objects {
     pub fn start_workers(&self, workers: &Workers) {
         workers.spawn(LeftWriteFreezes::new(self.buckets.clone()));
         workers.spawn(FormerHomes::new(self.buckets.clone()));
+        workers.spawn(HandOvers::new(self.buckets.clone()));
+        workers.spawn(Following(self.buckets.clone()));
         finish_left_renames(self.rows.clone(), workers);
         workers.spawn(ListedKeys::new(self.kms()));
         if let Some(renewal) = self.parts.data_keys.token_renewal() {
@@ -264,6 +267,7 @@ impl Objects {
         if !(is_fenced && what == Capability::Write) {
             require(&row, what)?;
         }
+        self.rows.require_mandate(&row)?;
         match row.settings.home.filter(|home| *home != self.rows.datacenter()) {
             Some(home) if self.rows.members().iter().all(|(id, _)| *id != home) => {
                 Err(ObjectError::unavailable(format!(

@@ -270,6 +270,10 @@ pub fn refusal(outcome: &Outcome, bucket: &BucketName) -> Option<ObjectError> {
             "this datacenter is still copying its metadata from the others (meridian replication status); use another \
              region until it is complete",
         ),
+        Outcome::Refused(Refusal::NoMandate) => ObjectError::unavailable(
+            "this datacenter is taking over the decision of conditional writes, and has not received all earlier \
+             writes: retry, and see `meridian replication status`",
+        ),
         Outcome::Refused(Refusal::BeingRenamed) => ObjectError::Busy("the object is being renamed"),
         Outcome::Refused(Refusal::TookTooLong) => {
             ObjectError::unavailable_for_request("the request exceeded the time limit for a write; retry")

@@ -123,6 +123,34 @@ pub trait OtherDatacenters: Send + Sync {
         BTreeMap::new()
     }
 
+    /// Asks `holder` to hand over a bucket's mandate in a partition (`one-winner`). Returns whether it has. The mandate
+    /// arrives through the log.
+    ///
+    /// # Errors
+    /// `ForeignError`; it may have been handed over.
+    async fn borrow_mandate(
+        &self,
+        holder: DatacenterId,
+        _partition: PartitionId,
+        _bucket: BucketId,
+    ) -> Result<bool, ForeignError> {
+        Err(ForeignError::no_member(holder))
+    }
+
+    /// Calls `move_decider` in the datacenter `decider`. Returns false also if that is not the decider any more.
+    ///
+    /// # Errors
+    /// `ForeignError`; it may have been moved.
+    async fn move_decider(
+        &self,
+        decider: DatacenterId,
+        _bucket: BucketId,
+        _to: DatacenterId,
+        _if_only_writer: bool,
+    ) -> Result<bool, ForeignError> {
+        Err(ForeignError::no_member(decider))
+    }
+
     /// The time against which reclaim measures windows (`holds-arrive-first`), or an earlier one.
     fn holds_arrived(&self) -> Timestamp;
 

@@ -22,6 +22,7 @@ pub use foreign::{
 };
 pub use refusals::{FailedCondition, RefusalCode};
 pub use request_trace::{ACK_HEADER, AFTER_HEADER, Ack, BudgetOf, RequestSender, RequestTrace, Written};
+pub use rows::deciders::{DECIDED_FOR_HEADER, decider_unreachable, hand_over, move_decider};
 pub use rows::names::reserve_name;
 pub use rows::propose::Proposed;
 pub use rows::{Rows, on_blocking_thread};

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use meridian_index::{Attributes, BucketRow, ChunkRef, DocumentKind, ObjectVersion};
+use meridian_index::{Attributes, BucketRow, ChunkRef, Decided, DocumentKind, ObjectVersion};
 use meridian_replicator::{LossBudget, Requester};
 use meridian_traces::Parent;
 use meridian_types::{BucketId, BucketName, CausalToken, DatacenterId, ObjectKey, PartitionId, Stamp, VolumeId};
@@ -69,6 +69,17 @@ struct Record {
     generation: Option<u64>,
     file: Option<String>,
     sender: Option<Arc<dyn RequestSender>>,
+    /// Set if the request is conditional: the datacenter that its client has sent it to.
+    asker: Option<DatacenterId>,
+    mandates: Vec<MandateNeed>,
+}
+
+/// What a conditional request needs to write to a bucket.
+#[derive(Debug, Clone)]
+pub(crate) struct MandateNeed {
+    pub name: BucketName,
+    pub decided: Decided,
+    pub decider: DatacenterId,
 }
 
 impl RequestTrace {
@@ -144,6 +155,23 @@ impl RequestTrace {
         {
             self.record(|record| record.written.sites = sites);
         }
+    }
+
+    /// Makes the conditions of the request hold across datacenters (`one-winner`). Its client has sent it to `asker`.
+    pub fn note_conditional(&self, asker: DatacenterId) {
+        self.record(|record| record.asker = Some(asker));
+    }
+
+    pub(crate) fn asker(&self) -> Option<DatacenterId> {
+        self.0.as_ref()?.record.lock().asker
+    }
+
+    pub(crate) fn note_mandate(&self, need: MandateNeed) {
+        self.record(|record| record.mandates.push(need));
+    }
+
+    pub(crate) fn mandate_for(&self, bucket: BucketId) -> Option<MandateNeed> {
+        self.0.as_ref()?.record.lock().mandates.iter().rfind(|need| need.decided.succession.bucket == bucket).cloned()
     }
 
     /// Makes the request fail on an object that has another file id.

@@ -1,5 +1,6 @@
 //! `Rows`, through which one request reads and changes the partitions and the catalog.
 
+pub(crate) mod deciders;
 mod file_ids;
 mod locks;
 pub(crate) mod names;
@@ -48,6 +49,7 @@ struct Node {
     clock: Arc<HybridClock>,
     remote: Arc<dyn ForeignBytes>,
     others: Arc<dyn OtherDatacenters>,
+    deciders: deciders::Deciders,
 }
 
 impl Rows {
@@ -62,7 +64,8 @@ impl Rows {
         others: Arc<dyn OtherDatacenters>,
     ) -> Self {
         assert!(partitions > 0, "a cluster has at least one partition");
-        let node = Node { datacenter, region, partitions, meta, clock, remote, others };
+        let deciders = deciders::Deciders::default();
+        let node = Node { datacenter, region, partitions, meta, clock, remote, others, deciders };
         Self { node: Arc::new(node), trace: RequestTrace::default() }
     }
 

@@ -1,6 +1,6 @@
 //! Forwards S3 requests that another datacenter has to serve. They are sent with mutual TLS to the bulk port, which
-//! nodes use to transfer object bytes. A request is forwarded in three cases. A multipart upload stays in the
-//! datacenter where it began (upload-has-one-datacenter). Writes go to a bucket's home (home-takes-all-writes). A read
+//! nodes use to transfer object bytes. A multipart upload stays in the datacenter where it began
+//! (upload-has-one-datacenter). Writes go to a bucket's home, and conditional ones to its decider (one-winner). A read
 //! may have to see the earlier writes of a session. If those writes have not arrived here, the read goes to a
 //! datacenter that has them (session-waits-for-token).
 //!
@@ -26,7 +26,7 @@ use http_body::{Body, Frame, SizeHint};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Limited};
 use hyper::client::conn::http1::SendRequest;
-use meridian_object::ForeignError;
+use meridian_object::{DECIDED_FOR_HEADER, ForeignError};
 use meridian_types::DatacenterId;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -45,6 +45,10 @@ const STALL_MAX: Duration = Duration::from_secs(30);
 /// copy or assemble bytes, and `RESPONSE_WAIT` to all others.
 const RESPONSE_WAIT: Duration = Duration::from_secs(30);
 const WORK_WAIT: Duration = Duration::from_secs(600);
+/// A conditional write reuses a connection that has been idle for less than this, which saves two round trips. An older
+/// one may have been cut meanwhile, and only a new connection shows that quickly.
+const IDLE_MAX: Duration = Duration::from_secs(5);
+const IDLE_CONNECTIONS_MAX: usize = 32;
 /// The header that names the source of a copy.
 const COPY_HEADER: &str = "x-amz-copy-source";
 /// The maximum number of bytes kept from an error response of the bulk port itself.
@@ -83,16 +87,48 @@ impl Forwards {
     }
 }
 
+/// The connections to each datacenter whose last request has ended, with the time of that. The newest is last.
+#[derive(Default)]
+struct IdleConnections(Mutex<BTreeMap<DatacenterId, Vec<IdleSince>>>);
+
+type IdleSince = (Instant, SendRequest<ForwardBody>);
+
+impl IdleConnections {
+    fn take(&self, to: DatacenterId) -> Option<SendRequest<ForwardBody>> {
+        let mut all = self.0.lock();
+        let idle = all.get_mut(&to)?;
+        idle.retain(|(since, sender)| since.elapsed() < IDLE_MAX && sender.is_ready());
+        idle.pop().map(|(_, sender)| sender)
+    }
+
+    /// Keeps a connection once its response has been read.
+    async fn keep(self: Arc<Self>, to: DatacenterId, mut sender: SendRequest<ForwardBody>) {
+        if sender.ready().await.is_ok() {
+            let mut all = self.0.lock();
+            let idle = all.entry(to).or_default();
+            if idle.len() < IDLE_CONNECTIONS_MAX {
+                idle.push((Instant::now(), sender));
+            }
+        }
+    }
+}
+
 /// Forwards S3 requests to other datacenters.
 pub struct Forwarding {
     local: Arc<Local>,
     peers: Arc<Peers>,
     forwards: Forwards,
+    idle: Arc<IdleConnections>,
 }
 
 impl Forwarding {
     pub(crate) fn new(local: &Arc<Local>, peers: &Arc<Peers>) -> Arc<Self> {
-        Arc::new(Self { local: Arc::clone(local), peers: Arc::clone(peers), forwards: Forwards::default() })
+        Arc::new(Self {
+            local: Arc::clone(local),
+            peers: Arc::clone(peers),
+            forwards: Forwards::default(),
+            idle: Arc::default(),
+        })
     }
 
     /// Whether `datacenter` is a member of the cluster other than this datacenter.
@@ -112,9 +148,7 @@ impl Forwarding {
         request: Request<ForwardBody>,
         client: &ForwardedClient,
     ) -> Result<Response<ForwardBody>, ForeignError> {
-        let Some(source) = self.peers.sources().get(to) else {
-            return Err(ForeignError::NotFound { reason: format!("datacenter {to} is not a member of this cluster") });
-        };
+        let source = self.peers.sources().get(to).ok_or_else(|| ForeignError::no_member(to))?;
         let failed = |reason: String| ForeignError::Unreachable { datacenter: source.peer.name.to_string(), reason };
         let Some(slot) = self.forwards.slot(to) else {
             return Err(failed(format!("{FORWARDS_MAX} forwarded requests are already in flight")));
@@ -125,10 +159,17 @@ impl Forwarding {
         let progress = Progress::new(response_wait, request.body().is_end_stream());
         let request = prepared(request, client).map_err(|reason| failed(reason.to_owned()))?;
         let request = request.map(|body| Watched { body, progress: Arc::clone(&progress) }.boxed_unsync());
+        let is_for_decider = request.headers().contains_key(DECIDED_FOR_HEADER);
         let exchange = async {
-            let mut sender = connect(source.links_in_turn()).await?;
-            let response = responded(sender.send_request(request), &progress).await?;
-            checked(response).await
+            let mut sender = match is_for_decider.then(|| self.idle.take(to)).flatten() {
+                Some(sender) => sender,
+                None => connect(source.links_in_turn()).await?,
+            };
+            let response = checked(responded(sender.send_request(request), &progress).await?).await?;
+            if is_for_decider {
+                meridian_env::spawn(Arc::clone(&self.idle).keep(to, sender));
+            }
+            Ok(response)
         };
         let response = exchange.await.map_err(failed)?;
         Ok(response.map(|body| patient(body, slot)))

@@ -35,7 +35,7 @@ use crate::full_copy::FullCopy;
 use crate::local::Local;
 use crate::peers::{LaneState, Link, PREFIX_LENGTH_SIZE, Peers, Sibling, Source, is_prefix, needle_path, prefix_path};
 use crate::progress::{Lags, Progress, Stable, Waits, Watermarks};
-use crate::requests::{RequestCounts, names, write_freezes};
+use crate::requests::{RequestCounts, deciders, names, write_freezes};
 
 /// Deadline of one request for bytes that another node stores. A request reads at most one chunk of an object (4 MiB).
 const FETCH_DEADLINE: Duration = Duration::from_secs(20);
@@ -342,6 +342,27 @@ impl OtherDatacenters for Remote {
         let calls = sources.iter().map(|source| names::reserve_at(&self.local, source, name, turn));
         let replies = futures::future::join_all(calls).await;
         sources.iter().zip(replies).filter_map(|(source, reply)| Some((source.id(), reply?))).collect()
+    }
+
+    async fn borrow_mandate(
+        &self,
+        holder: DatacenterId,
+        partition: PartitionId,
+        bucket: BucketId,
+    ) -> Result<bool, ForeignError> {
+        let source = self.peers.sources().get(holder).ok_or_else(|| ForeignError::no_member(holder))?;
+        deciders::borrow_from(&self.local, &source, partition, bucket).await
+    }
+
+    async fn move_decider(
+        &self,
+        decider: DatacenterId,
+        bucket: BucketId,
+        to: DatacenterId,
+        if_only_writer: bool,
+    ) -> Result<bool, ForeignError> {
+        let source = self.peers.sources().get(decider).ok_or_else(|| ForeignError::no_member(decider))?;
+        deciders::move_at(&self.local, &source, bucket, to, if_only_writer).await
     }
 
     fn members(&self) -> Vec<(DatacenterId, DatacenterName)> {

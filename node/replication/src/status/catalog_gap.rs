@@ -115,6 +115,7 @@ fn name_of(mutation: &Mutation) -> Option<String> {
         | Mutation::Copied { .. }
         | Mutation::Derived { .. }
         | Mutation::Stranded { .. }
+        | Mutation::HandedOver { .. }
         | Mutation::Moved { .. } => None,
     }
 }

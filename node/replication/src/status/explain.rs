@@ -13,12 +13,17 @@ use crate::error::{ReplicationError, reason_of};
 use crate::status::Inspection;
 
 impl Inspection {
-    /// Queries every datacenter for its version of a key.
+    /// Queries every datacenter for its version of a key. `decider` is only passed on.
     ///
     /// # Errors
     /// `NoSuchBucket` if this datacenter does not have the bucket. An unreachable datacenter causes no error: the
     /// result marks it as `unreachable`.
-    pub async fn explain(&self, bucket: &BucketName, key: &ObjectKey) -> Result<Explanation, ReplicationError> {
+    pub async fn explain(
+        &self,
+        bucket: &BucketName,
+        key: &ObjectKey,
+        decider: Option<String>,
+    ) -> Result<Explanation, ReplicationError> {
         let what = "read the catalog";
         let catalog = self.local.meta.local_view(PartitionId::CATALOG).map_err(|source| ReplicationError::Meta {
             what,
@@ -49,7 +54,7 @@ impl Inspection {
             replies.into_iter().map(|(name, reply)| self.version_at(name, reply, greatest)).collect();
         versions.sort_by(|a, b| a.datacenter.cmp(&b.datacenter));
         let verdict = verdict(&versions);
-        Ok(Explanation { bucket: bucket.to_string(), key: key.to_string(), partition, versions, verdict })
+        Ok(Explanation { bucket: bucket.to_string(), key: key.to_string(), partition, decider, versions, verdict })
     }
 
     fn version_at(

@@ -37,8 +37,8 @@ impl Forward for Elsewhere {
         self.0.forwarding.forward(to, request, &ForwardedClient { address, tls }).await
     }
 
-    async fn await_written(&self, origin: DatacenterId, written: WrittenPositions) {
-        self.0.progress.waits.await_written(origin, written).await;
+    async fn await_written(&self, origin: DatacenterId, written: WrittenPositions) -> bool {
+        self.0.progress.waits.await_written(origin, written).await
     }
 }
 

@@ -47,6 +47,7 @@ impl Forecast {
             buckets.iter().filter(|bucket| is_one(bucket)).map(|bucket| bucket.name.clone()).collect()
         };
         let homes = named(&|bucket| bucket.home.as_deref() == Some(lost));
+        let decided = named(&|bucket| bucket.decider.as_deref() == Some(lost) && bucket.home.is_none());
         let with_budget = named(&|bucket| bucket.max_loss.is_some() && !homes.contains(&bucket.name));
         let others = survivors.join(" and ");
         let mut expected = vec![
@@ -61,6 +62,9 @@ impl Forecast {
         if !homes.is_empty() {
             let list = list(&homes);
             expected.push(format!("Writes to buckets with the home {lost} get 503 in {others}: {list}. Reads go on."));
+        }
+        if !decided.is_empty() {
+            expected.push(format!("Conditional writes that {lost} decides get 503 in {others}: {}.", list(&decided)));
         }
         if !with_budget.is_empty() {
             let (list, alone) = (list(&with_budget), if survivors.len() == 1 { &others } else { lost });

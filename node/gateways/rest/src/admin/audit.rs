@@ -36,6 +36,7 @@ const FIELDS: &[&str] = &[
     "client_ids",
     "compressed",
     "compression",
+    "conditions",
     "datacenter",
     "datacenters",
     "disk_type",

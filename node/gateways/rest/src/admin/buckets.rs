@@ -5,8 +5,9 @@ pub(crate) mod forks;
 use axum::Json;
 use axum::extract::Path;
 use meridian_admin_api::{
-    BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest, Done,
-    DriveSettings, Duplicates, LossBudgetInfo, OwnerLimits, PageQuery, QuotaInfo, TakenOver, WritesAtRisk,
+    BucketChangeRequest, BucketClassRequest, BucketConditionsRequest, BucketHomeRequest, BucketInfo,
+    BucketOwnerRequest, BucketRequest, Done, DriveSettings, Duplicates, LossBudgetInfo, OwnerLimits, PageQuery,
+    QuotaInfo, TakenOver, WritesAtRisk,
 };
 use meridian_object::{
     ADMINISTRATOR, BucketRange, BucketRow, BucketSettings, DocumentKind, LossBudget, ObjectError, Objects, Quota,
@@ -25,7 +26,7 @@ use crate::openapi::QueryResult;
 routes! {
     list_buckets create_bucket show_bucket count_duplicates change_bucket delete_bucket fork_bucket set_bucket_owner
     set_bucket_class set_bucket_drive move_bucket_home take_over_bucket set_bucket_quota show_owner_limits
-    set_owner_limits set_bucket_loss_budget
+    set_owner_limits set_bucket_loss_budget set_bucket_conditions
 }
 
 /// Parses the bucket in a path.
@@ -191,6 +192,16 @@ async fn take_over_bucket(
     Ok(Json(TakenOver { bucket, at_risk }))
 }
 
+async fn set_bucket_conditions(
+    state: AdminState,
+    Path(bucket): Path<String>,
+    request: Sent<BucketConditionsRequest>,
+) -> Reply<BucketInfo> {
+    let (request, name) = (request.read_as("request")?, bucket_named(&bucket)?);
+    let row = state.objects.buckets().set_decider(&name, &request.conditions).await?;
+    reply(&state, &row).await
+}
+
 async fn set_bucket_quota(state: AdminState, Path(bucket): Path<String>, quota: Sent<QuotaInfo>) -> Reply<BucketInfo> {
     let (quota, name) = (quota.read_as("request")?, bucket_named(&bucket)?);
     let row = state.objects.buckets().set_bucket_quota(&name, quota_of(quota)).await?;
@@ -270,6 +281,7 @@ fn bucket_info(objects: &Objects, row: &BucketRow, usage: Option<&UsageReport>) 
         }),
         class: meridian_object::Buckets::default_class(row).map(str::to_owned),
         home: objects.buckets().home_of(row),
+        decider: objects.buckets().decider_name(row),
         test_only_changed_unix_ms: row.artificial.map(|changed| changed.unix_ms()),
         drive: drive_info(row),
         fork: forks::fork_info(row),
@@ -286,6 +298,7 @@ fn bucket_info(objects: &Objects, row: &BucketRow, usage: Option<&UsageReport>) 
             .filter(|kind| {
                 use DocumentKind::{ExpiringObjects, Import, ImportProgress, LossBudget, Owner, Quota, StorageClass};
                 !matches!(kind, Quota | ExpiringObjects | LossBudget | Import | ImportProgress | StorageClass | Owner)
+                    && !matches!(kind, DocumentKind::Decider | DocumentKind::LocalConditions)
             })
             .map(|kind| meridian_object::SettingName::Document(*kind).to_string())
             .collect(),

@@ -56,7 +56,9 @@ async fn explain(state: AdminState, query: QueryResult<ExplainParameters>) -> Re
     let Query(query) = query?;
     let bucket = query.bucket.parse::<BucketName>().map_err(Refusal::bad_request)?;
     let key = query.key.parse::<ObjectKey>().map_err(Refusal::bad_request)?;
-    reply(state.replication.inspection.explain(&bucket, &key).await)
+    let buckets = state.objects.buckets();
+    let decider = buckets.last_known_bucket(&bucket).and_then(|row| buckets.decider_name(&row));
+    reply(state.replication.inspection.explain(&bucket, &key, decider).await)
 }
 
 async fn comparison(state: AdminState) -> Json<ComparisonListing> {

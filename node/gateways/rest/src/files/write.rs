@@ -72,6 +72,9 @@ pub(super) async fn write(
         condition: condition(&parts.headers)?,
         finish,
     };
+    if put.condition != Condition::None || argument(&parts.uri, "op").is_some() {
+        objects.rows().trace().note_conditional(objects.rows().datacenter());
+    }
     let current = match argument(&parts.uri, "op").as_deref() {
         None if parts.headers.contains_key(header::IF_UNMODIFIED_SINCE) => {
             return Err(invalid("If-Unmodified-Since", "only an append obeys it: use If-Match"));

@@ -2,6 +2,7 @@
 //!
 //! - requests about an upload that was begun there (upload-has-one-datacenter);
 //! - writes to a bucket that has its home there (home-takes-all-writes);
+//! - conditional writes that it decides (one-winner);
 //! - reads by a client that has seen writes that have not arrived here yet (session-waits-for-token);
 //! - all requests, while this datacenter is still copying the metadata of the others.
 //!
@@ -25,13 +26,13 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::header::CONNECTION;
 use http::request::Parts;
-use http::{HeaderMap, Method, Request, Response, Uri};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri};
 use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Incoming;
 use meridian_http_listener::{Peer, RequestBody};
-use meridian_object::{ForeignError, WRITTEN_HEADER, WrittenPositions};
+use meridian_object::{DECIDED_FOR_HEADER, ForeignError, WRITTEN_HEADER, WrittenPositions, decider_unreachable};
 use meridian_types::{DatacenterId, UploadId};
 use s3s::{Body, S3Result, StdError};
 
@@ -66,9 +67,9 @@ pub trait Forward: Send + Sync + 'static {
         client: Option<Peer>,
     ) -> Result<Response<ForwardBody>, ForeignError>;
 
-    /// Waits, for a limited time, until this datacenter has applied a write that it forwarded to `origin`. `written`
-    /// identifies the log entries of that write.
-    async fn await_written(&self, origin: DatacenterId, written: WrittenPositions);
+    /// Waits, for a limited time, until this datacenter has applied these log entries of `origin`. Returns whether it
+    /// has.
+    async fn await_written(&self, origin: DatacenterId, written: WrittenPositions) -> bool;
 }
 
 /// Why a request belongs to another datacenter.
@@ -78,6 +79,8 @@ pub(crate) enum Why {
     Upload,
     /// The home of the bucket is there (home-takes-all-writes).
     Home,
+    /// That datacenter decides the conditional writes of the bucket (one-winner).
+    Decider,
     /// The client has seen writes of that datacenter that have not arrived here yet (session-waits-for-token).
     Session,
     /// This datacenter does not have all objects yet.
@@ -85,7 +88,7 @@ pub(crate) enum Why {
 }
 
 impl Why {
-    fn text(self, datacenter: &str, reason: &str) -> String {
+    fn text(self, bucket: &str, datacenter: &str, reason: &str) -> String {
         match self {
             Why::Upload => format!(
                 "The upload belongs to datacenter {datacenter}, which can't be reached ({reason}): retry later, \
@@ -96,6 +99,9 @@ impl Why {
                  reached ({reason}). This write may have succeeded there. Reads continue here. Retry when the \
                  datacenter is back, or let another one take over (meridian bucket set --home DATACENTER --force)."
             ),
+            Why::Decider => {
+                format!("{} This write may have succeeded there.", decider_unreachable(bucket, datacenter, reason))
+            }
             Why::Session => format!("Datacenter {datacenter} can't be reached ({reason})."),
             Why::Incomplete => format!(
                 "This datacenter is copying the metadata of the others, and datacenter {datacenter}, which handles its \
@@ -108,6 +114,27 @@ impl Why {
 /// An extension that marks a request or a response that came from another datacenter.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Forwarded;
+
+/// An extension of a request for a decider. Between the datacenters it is `DECIDED_FOR_HEADER`, as `ID;POSITIONS`.
+#[derive(Debug, Clone)]
+pub(crate) struct Sender {
+    pub datacenter: DatacenterId,
+    /// The writes of that datacenter that the request may depend on.
+    pub written: WrittenPositions,
+}
+
+impl Sender {
+    fn take(headers: &mut HeaderMap) -> Option<Self> {
+        let text = headers.remove(DECIDED_FOR_HEADER)?;
+        let (id, written) = text.to_str().ok()?.split_once(';')?;
+        Some(Self { datacenter: DatacenterId::new(id.parse().ok()?).ok()?, written: written.parse().ok()? })
+    }
+
+    fn header(&self) -> HeaderValue {
+        let text = format!("{};{}", self.datacenter.get(), self.written);
+        HeaderValue::from_str(&text).expect("it has only digits and separators")
+    }
+}
 
 /// Responds to one request of a client.
 type Respond = Box<dyn Fn(Request<RequestBody>, Option<Peer>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
@@ -126,6 +153,9 @@ impl ForwardedRequests {
     pub async fn respond(&self, mut request: Request<Incoming>, client: Option<Peer>) -> Option<Response<ForwardBody>> {
         let respond = self.0.get()?;
         request.extensions_mut().insert(Forwarded);
+        if let Some(sender) = Sender::take(request.headers_mut()) {
+            request.extensions_mut().insert(sender);
+        }
         let response = respond(request.map(RequestBody::unmeasured), client).await;
         Some(response.map(BodyExt::boxed_unsync))
     }
@@ -178,10 +208,16 @@ pub(crate) async fn forwarded(
     context: &RequestContext,
 ) -> S3Result<Response<Body>> {
     note_style(request.headers_mut(), &context.target);
+    request.headers_mut().remove(DECIDED_FOR_HEADER); // not trusted when the client sets it
+    if let Some(sender) = request.extensions_mut().remove::<Sender>() {
+        request.headers_mut().insert(DECIDED_FOR_HEADER, sender.header());
+    }
     let is_write = ![Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method());
     let response = forward.forward(to, request, context.client).await.map_err(|error| {
         let text = match error {
-            ForeignError::Unreachable { datacenter, reason } => why.text(&datacenter, &reason),
+            ForeignError::Unreachable { datacenter, reason } => {
+                why.text(context.target.bucket().unwrap_or_default(), &datacenter, &reason)
+            }
             ForeignError::NotFound { reason } => reason,
         };
         unavailable(text, RETRY_AFTER_S)
@@ -204,7 +240,9 @@ pub(crate) async fn forwarded(
         // case, start sending the response, and delay the end of its body until the write is applied here.
         None => {
             let forward = Arc::clone(forward);
-            let applied = async move { forward.await_written(to, WrittenPositions::Many).await };
+            let applied = async move {
+                forward.await_written(to, WrittenPositions::Many).await;
+            };
             LateEnd { body, is_over: false, applied: Box::pin(applied) }.boxed_unsync()
         }
     };
@@ -268,7 +306,9 @@ mod tests {
             Err(ForeignError::NotFound { reason: "there is no other datacenter".to_owned() })
         }
 
-        async fn await_written(&self, _: DatacenterId, _: WrittenPositions) {}
+        async fn await_written(&self, _: DatacenterId, _: WrittenPositions) -> bool {
+            true
+        }
     }
 
     #[tokio::test]

@@ -49,7 +49,10 @@ use crate::protocol::version_ids::is_foreign;
 use crate::server::addressing::check_style;
 use crate::server::admission::Admission;
 use crate::server::codec::Codec;
-use crate::server::forward::{Forward, Forwarded, Why, bodiless, forwarded, names_upload, streaming, upload_elsewhere};
+use crate::server::deciders::{await_sender, decided_elsewhere, decider_elsewhere, note_conditions};
+use crate::server::forward::{
+    Forward, Forwarded, Sender, Why, bodiless, forwarded, names_upload, streaming, upload_elsewhere,
+};
 use crate::server::home::home_elsewhere;
 use crate::server::minio::{MinioApi, names_events};
 use crate::server::observe::{RequestObserver, RequestReport};
@@ -302,6 +305,17 @@ impl Responder {
             self.check_sender(&parts, context).boxed().await?;
             return forwarded(forward, to, why, streaming(parts, body), context).boxed().await;
         }
+        if let Some((forward, objects)) = self.forward.as_ref().zip(self.objects()) {
+            if let Some(decider) = decider_elsewhere(&**forward, objects, &request, context) {
+                context.set_operation("Forwarded");
+                let (parts, body) = request.into_parts();
+                self.check_sender(&parts, context).boxed().await?;
+                return decided_elsewhere(forward, objects, decider, (parts, body), context).boxed().await;
+            }
+            if let Some(sender) = request.extensions().get::<Sender>().cloned() {
+                await_sender(&**forward, objects, sender).boxed().await?;
+            }
+        }
         let (parts, body) = request.into_parts();
         let is_form = || context.target.bucket().is_some() && is_form(&parts.method, &parts.uri, &parts.headers);
         if let Some((store, form)) = self.store.as_ref().zip(Iam::form_in_query(&parts)) {
@@ -387,6 +401,7 @@ impl Responder {
         }
         if let Some(objects) = self.objects().filter(|_| !parts.method.is_safe()) {
             objects.rows().vouch_for_date();
+            note_conditions(objects, authorized.operation(), &parts, context)?;
         }
         match (authorized.operation(), &self.store) {
             (Operation::GetObject, Some(store)) => {

@@ -63,6 +63,10 @@ enum Copied {
         bucket: BucketId,
         row: WriteFreezeRow,
     },
+    Mandate {
+        bucket: BucketId,
+        row: crate::Mandate,
+    },
     Moved {
         bucket: BucketId,
         key: ObjectKey,
@@ -90,6 +94,7 @@ impl Copied {
             Self::Bucket(stored) => stored.row.updated.timestamp,
             Self::Table(row) => row.updated().timestamp,
             Self::Hold(row) => row.updated.timestamp,
+            Self::Mandate { row, .. } => row.given.timestamp,
             Self::Superseded { .. }
             | Self::Conflict { .. }
             | Self::WriteFreeze { .. }
@@ -262,8 +267,12 @@ fn copied(apply: &Apply<'_, '_>, row: &CopiedRow) -> Result<Copied, String> {
             Ok(Copied::Conflict { bucket, key, row: decoded(value)? })
         }
         keys::WRITE_FREEZES => {
-            let bucket = keys::parse_write_freeze(row_key).ok_or_else(misplaced)?;
+            let bucket = keys::parse_bucket_row(row_key).ok_or_else(misplaced)?;
             Ok(Copied::WriteFreeze { bucket, row: decoded(value)? })
+        }
+        keys::MANDATES => {
+            let bucket = keys::parse_bucket_row(row_key).ok_or_else(misplaced)?;
+            Ok(Copied::Mandate { bucket, row: decoded(value)? })
         }
         keys::MOVED => {
             let (bucket, key, version) = keys::parse_moved(row_key).ok_or_else(misplaced)?;
@@ -378,6 +387,7 @@ fn merge_copied(apply: &mut Apply<'_, '_>, copied: Copied) -> Result<(), Machine
             Ok(())
         }
         Copied::WriteFreeze { bucket, row } => write_freezes::merge_write_freeze(apply, bucket, &row),
+        Copied::Mandate { bucket, row } => super::deciders::place_mandate(apply, bucket, &row),
         Copied::Bucket(stored) => buckets::place_bucket(apply, *stored),
         Copied::BucketName(row_key) => {
             apply.view.put(row_key.to_vec(), Vec::new());

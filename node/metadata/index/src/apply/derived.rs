@@ -47,15 +47,44 @@ pub(super) fn delete_read(
         return objects::delete(apply, stamp, bucket, key, mode, &Condition::None);
     }
     let row = removal(apply, stamp, directly_after(&current), mode);
-    let marker = row.kind == VersionKind::DeleteMarker;
-    let outcome = Outcome::Object(ObjectOutcome::Deleted {
-        stamp,
-        existed: true,
-        version: marker.then_some(row.version),
-        marker,
-    });
+    let outcome = deleted(stamp, &row);
     write_derived(apply, stamp, (bucket, key), row, None)?;
     Ok(outcome)
+}
+
+/// Deletes the current object if it meets the condition of a client.
+pub(super) fn delete_matched(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    bucket: BucketId,
+    key: ObjectKey,
+    mode: VersionMode,
+    condition: &Condition,
+) -> Result<Outcome, MachineError> {
+    let matched = versions::object(apply.view, bucket, &key)?.filter(|row| objects::row_meets(row, condition));
+    let Some(matched) = matched.filter(|_| !Planted::MatchedDeleteIsOrdinary.is_enabled()) else {
+        // This refuses the delete, changes nothing, or hides an object that a fork inherits.
+        return objects::delete(apply, stamp, bucket, key, mode, condition);
+    };
+    let after = directly_after(&matched);
+    if after >= stamp {
+        return objects::delete(apply, stamp, bucket, key, mode, condition);
+    }
+    let row = match still_current(apply, stamp, bucket, &key, mode, matched.stamp)? {
+        Ok((_, mode)) => removal(apply, stamp, after, mode),
+        Err(refusal) => return Ok(refusal),
+    };
+    let outcome = deleted(stamp, &row);
+    let mutation =
+        Mutation::Derived { bucket, key: key.clone(), row: Box::new(row.clone()), mark: None, is_of_client: true };
+    apply.append_log(stamp, mutation.encode());
+    place_derived(apply, stamp, bucket, &key, row, None)?;
+    Ok(outcome)
+}
+
+fn deleted(stamp: Stamp, row: &ObjectVersion) -> Outcome {
+    let marker = row.kind == VersionKind::DeleteMarker;
+    Outcome::Object(ObjectOutcome::Deleted { stamp, existed: true, version: marker.then_some(row.version), marker })
 }
 
 /// Permanently removes a noncurrent version, or a delete marker that hides nothing.
@@ -306,7 +335,13 @@ pub(super) fn write_derived(
     row: ObjectVersion,
     mark: Option<Vec<ChunkRef>>,
 ) -> Result<bool, MachineError> {
-    let mutation = Mutation::Derived { bucket, key: key.clone(), row: Box::new(row.clone()), mark: mark.clone() };
+    let mutation = Mutation::Derived {
+        bucket,
+        key: key.clone(),
+        row: Box::new(row.clone()),
+        mark: mark.clone(),
+        is_of_client: false,
+    };
     let encoded = mutation.encode();
     if encoded.len() > MUTATION_SIZE_MAX {
         return Ok(false);

@@ -180,7 +180,8 @@ fn remote_mutation(apply: &Apply<'_, '_>, entry: &LogEntry) -> Result<Mutation, 
         }
         Mutation::Table(row) if row.updated() != entry.stamp => Err(stamped_otherwise(row.updated())),
         Mutation::Table(row) if !row.is_valid() => Err(format!("the row of {:?} is invalid", row.in_words())),
-        Mutation::Bucket(_) | Mutation::Table(_) | Mutation::Holds(_) => Ok(mutation),
+        Mutation::HandedOver { mandate, .. } if mandate.given != entry.stamp => Err(stamped_otherwise(mandate.given)),
+        Mutation::Bucket(_) | Mutation::Table(_) | Mutation::Holds(_) | Mutation::HandedOver { .. } => Ok(mutation),
     }
 }
 
@@ -206,7 +207,7 @@ fn merge_mutation(apply: &mut Apply<'_, '_>, entry: LogEntry, mutation: Mutation
         moves::note_rename(apply, stamp, entry.incarnation, from.0, vec![from.1.clone()], body);
     }
     match mutation {
-        Mutation::Derived { bucket, key, row, mark } => place_derived(apply, stamp, bucket, &key, *row, mark),
+        Mutation::Derived { bucket, key, row, mark, .. } => place_derived(apply, stamp, bucket, &key, *row, mark),
         Mutation::Stranded { bucket, key, after } => place_stranded(apply, stamp, bucket, &key, after).map(drop),
         Mutation::Annotated { bucket, key, row } => {
             let existing = versions::version_row(apply.view, bucket, &key, row.version)?;
@@ -224,6 +225,7 @@ fn merge_mutation(apply: &mut Apply<'_, '_>, entry: LogEntry, mutation: Mutation
         }
         Mutation::Bucket(row) => buckets::place_bucket(apply, StoredBucket { row, origin, cursors: entry.cursors }),
         Mutation::Table(row) => Ok(row.place(apply.view)?),
+        Mutation::HandedOver { bucket, mandate } => super::deciders::place_mandate(apply, bucket, &mandate),
         Mutation::Holds(rows) => rows.into_iter().try_for_each(|row| holds::place_hold(apply, row)),
         mutation => match version_of(entry, mutation) {
             Some((bucket, key, row)) => {

@@ -5,14 +5,14 @@
 //! - The outcome of an applied proposal is remembered in the same write set as its changes (retry-under-request-id).
 //! - A proposal that is refused before it is applied changes nothing, and its outcome is not remembered. The outcome of
 //!   such a proposal is `Restamp` (its stamp is too low), `Incomplete` (the partition is still being copied from
-//!   another datacenter), `Misdirected` (it was sent to the wrong datacenter or raft group) or `TookTooLong` (it is a
-//!   retry, and its first attempt may have been forgotten).
+//!   another datacenter), `Misdirected` (it was sent to the wrong datacenter or raft group), `TookTooLong` (it is a
+//!   retry, and its first attempt may have been forgotten) or `NoMandate` (another datacenter decides its condition).
 
 use meridian_types::{Planted, RequestId, Timestamp, UploadId};
 use serde::{Deserialize, Serialize};
 
 use crate::apply::machine::{MachineError, REQUESTS_REMEMBERED_MAX, UPLOADS_REMEMBERED_MAX};
-use crate::apply::{Apply, buckets, operations, vdisks};
+use crate::apply::{Apply, buckets, deciders, operations, vdisks};
 use crate::command::{Outcome, Proposal, Refusal};
 use crate::keys;
 use crate::objects::operations::ObjectOutcome;
@@ -43,7 +43,7 @@ pub(super) fn local(apply: &mut Apply<'_, '_>, proposals: Vec<Proposal>) -> Resu
 
 fn propose(apply: &mut Apply<'_, '_>, proposal: Proposal) -> Result<Outcome, MachineError> {
     let is_for_catalog = proposal.is_for_catalog();
-    let Proposal { request, stamp, operation, trace, requester, retry_above, pass, write_freeze } = proposal;
+    let Proposal { request, stamp, operation, trace, requester, retry_above, pass, write_freeze, decided } = proposal;
     (apply.trace, apply.requester) = (trace, requester);
     // retry-under-request-id: a retry must not be applied again if its first attempt was applied.
     if let Some(outcome) = remembered(apply, &keys::request(request))? {
@@ -66,6 +66,11 @@ fn propose(apply: &mut Apply<'_, '_>, proposal: Proposal) -> Result<Outcome, Mac
     let is_late = stamp.timestamp <= apply.state.greatest;
     if is_late && !Planted::StampOrderNotChecked.is_enabled() {
         return Ok(Outcome::Refused(Refusal::Restamp { above: apply.state.greatest }));
+    }
+    if let Some(decided) = decided
+        && let Some(refusal) = deciders::admit(apply, stamp, &decided)?
+    {
+        return Ok(Outcome::Refused(refusal));
     }
     let outcome = match write_freeze.map(|write_freeze| *write_freeze) {
         Some((bucket, _)) if !vdisks::can_freeze(bucket) => Outcome::Refused(Refusal::NotForVdisks),

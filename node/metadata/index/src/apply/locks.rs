@@ -51,6 +51,7 @@ impl Operation {
             Self::Object(
                 ObjectOperation::Put { bucket, key, mode, .. }
                 | ObjectOperation::Delete { bucket, key, mode, .. }
+                | ObjectOperation::DeleteMatched { bucket, key, mode, .. }
                 | ObjectOperation::DeleteRead { bucket, key, mode, .. }
                 | ObjectOperation::ReplaceRead { bucket, key, mode, .. },
             )

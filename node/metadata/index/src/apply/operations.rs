@@ -6,7 +6,7 @@ use crate::apply::machine::MachineError;
 use crate::apply::objects::{self, New, Source};
 use crate::apply::uploads::{self, Choice};
 use crate::apply::{
-    Apply, buckets, derived, drives, edits, fall_backs, forks, holds, imports, moves, restores, users, vdisks,
+    Apply, buckets, deciders, derived, drives, edits, fall_backs, forks, holds, imports, moves, restores, users, vdisks,
 };
 use crate::log::mutations::Mutation;
 use crate::reservations::reserve;
@@ -38,6 +38,7 @@ pub(super) fn operation(
         Operation::Bucket(operation) => bucket_operation(apply, stamp, operation),
         Operation::Hold(operation) => holds::hold(apply, stamp, *operation),
         Operation::Catalog(operation) => catalog_operation(apply, stamp, operation),
+        Operation::HandOver(change) => deciders::hand_over(apply, stamp, *change),
     }
 }
 
@@ -53,6 +54,9 @@ fn object_operation(
         ObjectOperation::Edit(edit) => edits::edit(apply, stamp, *edit),
         ObjectOperation::Delete { bucket, key, mode, condition } => {
             objects::delete(apply, stamp, bucket, key, mode, &condition)
+        }
+        ObjectOperation::DeleteMatched { bucket, key, mode, condition } => {
+            derived::delete_matched(apply, stamp, bucket, key, mode, &condition)
         }
         ObjectOperation::DeleteVersion { bucket, key, version, condition, bypass_governance } => {
             objects::delete_version(apply, stamp, bucket, key, version, &condition, bypass_governance)

@@ -226,7 +226,7 @@ fn target(entry: &LogEntry) -> Target {
         }
         // The tombstone of a rename with a copy is released with its mark. It must stay until the bytes of the copy are
         // everywhere, because the rename may have to be undone.
-        Ok(Mutation::Derived { bucket, key, row, mark })
+        Ok(Mutation::Derived { bucket, key, row, mark, .. })
             if row.version == VersionId::Null && (mark.is_none() || row.kind != VersionKind::Tombstone) =>
         {
             Target::Lost { bucket, key, stamp: row.stamp }
@@ -240,6 +240,7 @@ fn target(entry: &LogEntry) -> Target {
             | Mutation::Derived { .. }
             | Mutation::Stranded { .. }
             | Mutation::Annotated { .. }
+            | Mutation::HandedOver { .. }
             | Mutation::Table(_)
             | Mutation::Holds(_),
         )

@@ -4,6 +4,7 @@ mod adopt;
 mod catalog;
 mod classes;
 mod datacenters;
+mod deciders;
 mod derived;
 mod drive;
 mod foreign;

@@ -93,6 +93,7 @@ impl Operation {
             Self::Object(
                 ObjectOperation::Put { bucket, .. }
                 | ObjectOperation::Delete { bucket, .. }
+                | ObjectOperation::DeleteMatched { bucket, .. }
                 | ObjectOperation::DeleteVersion { bucket, .. }
                 | ObjectOperation::Annotate { bucket, .. }
                 | ObjectOperation::DeleteRead { bucket, .. }
@@ -124,6 +125,7 @@ impl Operation {
             | Self::Recovery(RecoveryOperation::ExpectLateWrites { bucket, .. }) => Some(*bucket),
             Self::Object(ObjectOperation::Edit(edit)) => Some(edit.bucket),
             Self::Object(ObjectOperation::Transition(change)) => Some(change.bucket),
+            Self::HandOver(change) => Some(change.succession.bucket),
             Self::Restore(step) => step.write().map(|write| write.bucket),
             Self::Bucket(BucketOperation::Change { bucket, change }) => {
                 crate::BucketKind::Vdisk.missing_for(change).map(|_| *bucket)

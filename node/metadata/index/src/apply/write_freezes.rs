@@ -147,6 +147,14 @@ pub(super) fn refusal(apply: &Apply<'_, '_>, bucket: BucketId) -> Result<Option<
         .map(|home| Outcome::Refused(Refusal::HomeElsewhere { home })))
 }
 
+pub(super) fn has_home(apply: &Apply<'_, '_>, bucket: BucketId) -> Result<bool, MachineError> {
+    if apply.state.write_freezes == 0 {
+        return Ok(false);
+    }
+    let row = read::<WriteFreezeRow>(apply.view, &keys::write_freeze(bucket))?;
+    Ok(row.and_then(|row| row.home?.datacenter).is_some())
+}
+
 /// Records a write of another datacenter as a conflict, if this one has taken the bucket over from it and is still
 /// the home. An ordinary move applies all earlier writes first, so only a takeover leaves such writes.
 pub(super) fn record_if_late(

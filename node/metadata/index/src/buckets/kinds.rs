@@ -97,6 +97,7 @@ capabilities! {
     DefaultClass      [Y, Y, Y, Y, Y, N, N] "changes of the default storage class"
     DefaultEncryption [Y, Y, N, Y, Y, N, N] "changes of the default encryption"
     Home              [Y, Y, Y, Y, Y, N, N] "a home"
+    Decider           [Y, Y, Y, Y, Y, N, N] "a datacenter that decides conditional writes"
     Versioning        [Y, Y, N, N, Y, N, N] "versioning"
     ObjectLock        [Y, Y, N, N, Y, N, N] "object lock"
     Lifecycle         [Y, Y, N, N, Y, N, N] "lifecycle rules"
@@ -200,6 +201,7 @@ impl Capability {
                 Document::Import | Document::ImportProgress => Self::Import,
                 Document::StorageClass => Self::DefaultClass,
                 Document::OwnerLimits => Self::OwnerLimits,
+                Document::Decider | Document::LocalConditions => Self::Decider,
                 Document::Drive | Document::Fork | Document::Vdisk => return None,
             },
         })

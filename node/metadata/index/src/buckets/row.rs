@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use meridian_replicator::{CursorVector, OriginCursor};
-use meridian_types::encoding::FieldSince;
+use meridian_types::encoding::{FieldSince, VariantSince};
 use meridian_types::{
     BucketId, BucketName, DatacenterId, DatacenterName, FeatureLevel, ReplicaCode, Stamp, TAKEN_STEM_LENGTH_MAX,
     Timestamp,
@@ -73,6 +73,12 @@ pub enum DocumentKind {
     Vdisk,
     /// The floors and ceilings that an administrator has set for the owner.
     OwnerLimits,
+    /// The id of the datacenter that decides conditional writes in place of the one that has created the bucket.
+    #[serde(serialize_with = "VariantSince::<2>::unit")]
+    Decider,
+    /// If this document is present, each datacenter decides the conditional writes that it receives.
+    #[serde(serialize_with = "VariantSince::<2>::unit")]
+    LocalConditions,
 }
 
 /// Names one setting of a bucket. Discriminants are on disk.
@@ -121,6 +127,8 @@ impl fmt::Display for SettingName {
                 DocumentKind::Fork => "fork",
                 DocumentKind::Vdisk => "disk",
                 DocumentKind::OwnerLimits => "owner-limits",
+                DocumentKind::Decider => "decider",
+                DocumentKind::LocalConditions => "local-conditions",
             },
         })
     }

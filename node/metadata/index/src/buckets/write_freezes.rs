@@ -82,7 +82,7 @@ pub fn open_write_freezes(
     let start = after
         .map_or_else(|| keys::OPEN_WRITE_FREEZES.to_vec(), |after| keys::successor(keys::open_write_freeze(after)));
     let buckets = collect(kv, &start, &keys::successor(keys::OPEN_WRITE_FREEZES.to_vec()), limit, |key, _| {
-        keys::parse_write_freeze(key).ok_or_else(|| IndexError::key(key)).map(Some)
+        keys::parse_bucket_row(key).ok_or_else(|| IndexError::key(key)).map(Some)
     })?;
     let next = buckets.last().copied().filter(|_| buckets.len() == limit);
     let mut write_freezes = Vec::with_capacity(buckets.len());

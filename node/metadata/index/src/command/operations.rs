@@ -1,14 +1,16 @@
 //! The operation of a proposal. Each subject has its operations in a file of its own.
 
+use meridian_types::encoding::VariantSince;
 use meridian_types::{BucketId, ObjectKey, Stamp};
 use serde::{Deserialize, Serialize};
 
 use crate::buckets::forks::operations::ForkOperation;
 use crate::buckets::operations::BucketOperation;
 use crate::buckets::vdisks::operations::VdiskOperation;
+use crate::deciders::HandOver;
 use crate::holds::operations::HoldOperation;
 use crate::objects::imports::ImportOperation;
-use crate::objects::operations::ObjectOperation;
+use crate::objects::operations::{Condition, ObjectOperation};
 use crate::recovery::operations::RecoveryOperation;
 use crate::renames::operations::RenameOperation;
 use crate::restores::operations::RestoreOperation;
@@ -37,6 +39,7 @@ pub enum Operation {
     Bucket(BucketOperation),
     Hold(Box<HoldOperation>),
     Catalog(CatalogOperation),
+    HandOver(#[serde(serialize_with = "VariantSince::<2>::serialize")] Box<HandOver>),
 }
 
 macro_rules! subjects {
@@ -60,7 +63,8 @@ subjects!(
     Vdisk(VdiskOperation),
     Bucket(BucketOperation),
     Hold(HoldOperation),
-    Catalog(CatalogOperation)
+    Catalog(CatalogOperation),
+    HandOver(HandOver)
 );
 
 impl Operation {
@@ -96,6 +100,29 @@ impl Operation {
         }
     }
 
+    /// The bucket, if the operation replaces or removes an object only in a certain state. In a conditional request,
+    /// such an operation needs the bucket's mandate (`one-winner`).
+    pub fn conditional_bucket(&self) -> Option<BucketId> {
+        use ObjectOperation::{Delete, DeleteMatched, DeleteVersion, Edit, Put};
+        use RenameOperation::{ClaimName, PrepareMove, TakeChunks, TakeCopy};
+        match self {
+            Self::Object(
+                Put { bucket, condition, .. }
+                | Delete { bucket, condition, .. }
+                | DeleteMatched { bucket, condition, .. }
+                | DeleteVersion { bucket, condition, .. },
+            )
+            | Self::Upload(UploadOperation::Complete { bucket, condition, .. })
+            | Self::Rename(TakeChunks { bucket, condition, .. } | TakeCopy { bucket, condition, .. })
+            | Self::Import(ImportOperation::Remove { bucket, condition, .. }) => {
+                (*condition != Condition::None).then_some(*bucket)
+            }
+            Self::Object(Edit(edit)) => Some(edit.bucket),
+            Self::Rename(PrepareMove { bucket, .. } | ClaimName { bucket, .. }) => Some(*bucket),
+            _ => None,
+        }
+    }
+
     /// Whether the operation belongs to the catalog's group rather than to a partition's.
     pub(crate) fn is_for_catalog(&self) -> bool {
         match self {
@@ -104,7 +131,8 @@ impl Operation {
             | Self::Rename(_)
             | Self::Import(_)
             | Self::Drive { .. }
-            | Self::Recovery(_) => false,
+            | Self::Recovery(_)
+            | Self::HandOver(_) => false,
             Self::Restore(operation) => matches!(**operation, RestoreOperation::Job(_)),
             Self::Fork(operation) => matches!(**operation, ForkOperation::Create { .. }),
             Self::Vdisk(operation) => matches!(**operation, VdiskOperation::Create { .. }),

@@ -60,6 +60,8 @@ pub enum Outcome {
         #[serde(serialize_with = "VariantSince::<2>::serialize")]
         is_granted: bool,
     },
+    #[serde(serialize_with = "VariantSince::<2>::unit")]
+    HandedOver,
 }
 
 /// The refusals that belong to no single subject, from the partition down to the version.
@@ -102,6 +104,10 @@ pub enum Refusal {
     Locked,
     /// The chunks of the version are being moved to another key.
     BeingRenamed,
+    /// Another datacenter holds the bucket's mandate in this partition, or this one has not applied all that the
+    /// earlier holders had. A retry of a write under the same request id is evaluated again.
+    #[serde(serialize_with = "VariantSince::<2>::unit")]
+    NoMandate,
 }
 
 /// The outcome of a batch of another datacenter's log.

@@ -1,11 +1,12 @@
 //! A proposal: one operation, with the facts about its request that `apply` checks or writes into the log.
 
 use meridian_replicator::Requester;
+use meridian_types::encoding::FieldSince;
 use meridian_types::{BucketId, RequestId, Stamp, Timestamp, TraceContext};
 use serde::{Deserialize, Serialize};
 
 use super::Operation;
-use crate::{ChunkRef, ObjectOperation, VdiskPass, WriteFreezeAttempt};
+use crate::{ChunkRef, Decided, ObjectOperation, VdiskPass, WriteFreezeAttempt};
 
 /// An operation that a leader has stamped.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -27,6 +28,9 @@ pub struct Proposal<Id = RequestId, At = Stamp> {
     /// holds the bucket's write freeze in the catalog. The same raft entry lifts that freeze. So any freeze that
     /// remains in the catalog belongs to an undecided attempt (freeze-bucket-everywhere).
     pub write_freeze: Option<Box<(BucketId, WriteFreezeAttempt)>>,
+    /// Set for a conditional write that needs its bucket's mandate (`one-winner`).
+    #[serde(with = "FieldSince::<2>")]
+    pub decided: Option<Box<Decided>>,
 }
 
 /// A proposal without its request id and stamp.
@@ -48,8 +52,8 @@ impl Proposal {
 
 impl<Id, At> Proposal<Id, At> {
     fn identified<NewId, NewAt>(self, request: NewId, stamp: NewAt) -> Proposal<NewId, NewAt> {
-        let Self { operation, trace, requester, retry_above, pass, write_freeze, .. } = self;
-        Proposal { request, stamp, operation, trace, requester, retry_above, pass, write_freeze }
+        let Self { operation, trace, requester, retry_above, pass, write_freeze, decided, .. } = self;
+        Proposal { request, stamp, operation, trace, requester, retry_above, pass, write_freeze, decided }
     }
 }
 
@@ -82,6 +86,7 @@ impl<Subject: Into<Operation>> From<Subject> for Draft {
             retry_above: None,
             pass: None,
             write_freeze: None,
+            decided: None,
         }
     }
 }

@@ -344,7 +344,7 @@ fn derived_changes_have_fixed_bytes() {
     ];
     let row = Box::new(crate::testing::version(read, 1, &[], crate::VersionKind::Tombstone));
     let mutations = [
-        Mutation::Derived { bucket, key: key("a"), row, mark: Some(Vec::new()) },
+        Mutation::Derived { bucket, key: key("a"), row, mark: Some(Vec::new()), is_of_client: false },
         Mutation::Copied { bucket, key: key("a"), mode, body: body(), from: from() },
         Mutation::Stranded { bucket, key: key("a"), after: read },
     ];

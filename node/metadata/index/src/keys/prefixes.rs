@@ -78,6 +78,12 @@ prefixes! {
     OPEN_WRITE_FREEZE_COUNT = b"Q";
     /// `bucket(16) datacenter(1)`: the bucket's home was taken over from that datacenter.
     TAKEOVERS = b"O";
+    /// `bucket(16)`: the last handover of the right to decide conditional writes.
+    MANDATES = b"#";
+    /// How often `MANDATES` have changed here.
+    MANDATE_CHANGES = b"$";
+    /// `bucket(16)`: where the latest conditional writes came from.
+    ASKER_RUNS = b"%";
     /// `bucket(16)`: the last restore that may no longer write.
     RESTORE_FENCES = b"[";
     /// `bucket(16)`: the fence of a virtual disk.
@@ -185,6 +191,6 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let all: Vec<u8> = ALL.iter().map(|(_, prefix)| prefix[0]).collect();
-        assert_eq!(all, b"ozTvGupqWkXB<>stHFlrcijmnfeQO[]LMNARYZ{|}~EJKDbd_IV@hUawy^`=gxPCS");
+        assert_eq!(all, b"ozTvGupqWkXB<>stHFlrcijmnfeQO#$%[]LMNARYZ{|}~EJKDbd_IV@hUawy^`=gxPCS");
     }
 }

@@ -103,7 +103,11 @@ pub(crate) fn version_of(entry: LogEntry, mutation: Mutation) -> Option<(BucketI
         Mutation::Annotated { bucket, key, row }
         | Mutation::Moved { bucket, key, row, .. }
         | Mutation::Derived { bucket, key, row, .. } => Some((bucket, key, *row)),
-        Mutation::Stranded { .. } | Mutation::Bucket(_) | Mutation::Table(_) | Mutation::Holds(_) => None,
+        Mutation::Stranded { .. }
+        | Mutation::HandedOver { .. }
+        | Mutation::Bucket(_)
+        | Mutation::Table(_)
+        | Mutation::Holds(_) => None,
     }
 }
 

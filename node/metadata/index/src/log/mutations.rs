@@ -1,12 +1,15 @@
 //! A [`Mutation`], and its bytes in a log entry (docs/formats/object-rows.md).
 
 use bytes::Bytes;
-use meridian_types::encoding::{DecodeError, append_versioned, decode_versioned, take_versioned};
+use meridian_types::encoding::{
+    DecodeError, FieldSince, VariantSince, append_versioned, decode_versioned, take_versioned,
+};
 use meridian_types::{BucketId, ObjectKey, Stamp};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BucketRow, ChunkRef, HoldRow, ObjectBody, ObjectVersion, OldName, Original, TableRow, VersionKind, VersionMode,
+    BucketRow, ChunkRef, HoldRow, Mandate, ObjectBody, ObjectVersion, OldName, Original, TableRow, VersionKind,
+    VersionMode,
 };
 
 /// Initial capacity, enough for most mutations, so that encoding them needs no reallocation.
@@ -43,6 +46,9 @@ pub enum Mutation {
         key: ObjectKey,
         row: Box<ObjectVersion>,
         mark: Option<Vec<ChunkRef>>,
+        /// Set for a conditional delete.
+        #[serde(with = "FieldSince::<2>")]
+        is_of_client: bool,
     },
     /// An `Object` with the id and modification time that it had at its source. If `kind` is a tombstone, the mutation
     /// removes a version during an import. If a client removed the version, the tombstone is kept so that the import
@@ -90,6 +96,12 @@ pub enum Mutation {
     Holds(Vec<HoldRow>),
 
     Table(TableRow),
+    /// Gives the mandate of a bucket in this partition to another datacenter (`one-winner`).
+    HandedOver {
+        #[serde(serialize_with = "VariantSince::<2>::serialize")]
+        bucket: BucketId,
+        mandate: Mandate,
+    },
 }
 
 /// The first fields of an encoded `Mutation::Object`, which must be the first variant, up to and including `kind`.

@@ -1,5 +1,6 @@
 //! Operations that write, change and remove the versions of an object.
 
+use meridian_types::encoding::VariantSince;
 use meridian_types::{BucketId, ObjectKey, Stamp, UploadId};
 use serde::{Deserialize, Serialize};
 
@@ -70,6 +71,14 @@ pub enum ObjectOperation {
     },
     /// Changes the list of a version's chunks. The outcome is `Stored`, or `NoSuchVersion` if the condition fails.
     Transition(Box<ListChange>),
+    /// Like `Delete` with a condition, but ordered directly after the object that has met it, like `DeleteRead`.
+    DeleteMatched {
+        #[serde(serialize_with = "VariantSince::<2>::serialize")]
+        bucket: BucketId,
+        key: ObjectKey,
+        mode: VersionMode,
+        condition: Condition,
+    },
 }
 
 /// What has happened to a version. Imports, renames, restores and fall-backs that store or remove a version report it

@@ -28,8 +28,8 @@ use crate::{
     BucketRange, BucketRow, ChunkRef, ConflictRow, CopyRow, DatacenterRow, EventBacklog, EventKind, EventTarget,
     GroupRow, Having, IndexError, KmsKeyRow, ListPage, ListQuery, LostBytes, LostPage, LostWriteRow, MemberKind,
     ObjectEvent, ObjectVersion, OldName, OpenRename, Part, RemovedName, SealedObjects, UploadRow, Usage, UserRow,
-    VersionId, VersionListPage, VersionListQuery, WriteFreezeAttempt, WriteFreezeOutcome, backups, conflicts, drives,
-    events, keys, present, restores, uploads, usage,
+    VersionId, VersionListPage, VersionListQuery, WriteFreezeAttempt, WriteFreezeOutcome, backups, conflicts, deciders,
+    drives, events, keys, present, restores, uploads, usage,
 };
 
 pub use crate::history::Which;
@@ -224,6 +224,12 @@ queries! { kv;
         let is_lost = |chunk: &ChunkRef| lost.contains(chunk) || is_undecodable(volumes, chunk);
         history::count_lost(kv, from.as_deref(), *rows_max, keepers, &is_lost)
     };
+
+    195 Lookup MandateOf { bucket: BucketId } -> Option<crate::Mandate> = deciders::mandate(kv, *bucket);
+    196 Range MandatesHandedTo { holder: DatacenterId } -> Vec<BucketId> = deciders::handed_to(kv, *holder);
+    197 Lookup MandateChanges {} -> u64 = deciders::mandate_changes(kv);
+    198 Lookup AskerRunOf { bucket: BucketId } -> Option<crate::AskerRun> =
+        crate::record::read(kv, &keys::asker_run(*bucket));
 
     /// The stamp of the last entry of each log, which together cover everything that the partition has applied.
     40 Lookup LastStamps { own: DatacenterId } -> Vec<Stamp> = Ok(last_stamps(kv, *own));

@@ -379,6 +379,15 @@ impl Buckets {
         of_class.unwrap_or_else(|| self.code_in(bucket, None)).code
     }
 
+    /// Whether the bytes of a write with this class get a remote copy, and may be stored in any datacenter.
+    pub(super) fn may_store_anywhere(&self, bucket: &BucketRow, class: Option<&str>) -> bool {
+        let Ok(classes) = self.rows.meta().classes() else { return false };
+        let default = classes.named(Self::default_class(bucket).unwrap_or(STANDARD_CLASS));
+        let class = class.and_then(|name| classes.named(name)).or(default);
+        class.is_none_or(|row| row.settings.datacenters.is_empty())
+            && self.code_in(bucket, class).code.other_datacenters() > 0
+    }
+
     fn code_in(&self, bucket: &BucketRow, class: Option<&ClassRow>) -> WriteCode {
         self.node.control.codes().for_write(class, bucket.settings.code)
     }

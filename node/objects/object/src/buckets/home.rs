@@ -1,4 +1,4 @@
-//! The home of a bucket: the only datacenter that accepts writes to the bucket. With a home, conditional writes hold
+//! The home of a bucket: the only datacenter that accepts writes to the bucket. With a home, all writes have one order
 //! across the cluster (home-takes-all-writes).
 //!
 //! A home is set, moved or removed by a two-phase agreement of all datacenters, like a bucket deletion
@@ -98,6 +98,9 @@ impl Buckets {
         }
         require(&row, Capability::Home)?;
         self.check_home(Self::default_class(&row), home).await?;
+        if home.is_none() {
+            self.keep_home_deciding(&row).await?;
+        }
         let change = BucketOperation::Change { bucket: row.id, change: SettingChange::Home(home) };
         self.agree_on_home(name, row.id, home, change).await?;
         self.bucket_row_linearizable(name).await

@@ -12,7 +12,7 @@ use meridian_index::{
     VersionId, VersionMode,
 };
 use meridian_rows::{FailedCondition, ObjectError, VersionName, refusal, unexpected};
-use meridian_types::{BucketName, ObjectKey, PartitionId, Stamp, Timestamp};
+use meridian_types::{BucketName, FeatureLevel, ObjectKey, PartitionId, Stamp, Timestamp};
 
 use super::Objects;
 use super::version::shown_version;
@@ -131,8 +131,16 @@ impl Objects {
             self.parts.quotas.check_quota(bucket, &key, Addition::Marker).await?;
         }
         let (mode, bucket_id) = (self.removal_mode(bucket, &key).await?, bucket.id);
+        // In a cache, a derived delete could lose against an eviction. A virtual disk has its own order.
+        let follows_match = condition != Condition::None
+            && !bucket.kind().traits().is_cache
+            && bucket.kind().supports(Capability::Decider)
+            && self.rows.meta().feature_level() > FeatureLevel::FIRST;
         let condition = self.condition(bucket, &key, condition).await?;
         let operation = match version {
+            None if follows_match => {
+                Operation::Object(ObjectOperation::DeleteMatched { bucket: bucket_id, key, mode, condition })
+            }
             None => Operation::Object(ObjectOperation::Delete { bucket: bucket_id, key, mode, condition }),
             // This operation prevents the import from copying the version again when it next scans the source store.
             Some(version)

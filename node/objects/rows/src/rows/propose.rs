@@ -23,6 +23,7 @@ use super::Rows;
 use super::small_bodies::PendingBody;
 use crate::error::{ObjectError, meta_error};
 use crate::refusals::RefusalCode;
+use crate::request_trace::MandateNeed;
 use crate::request_trace::RequestSender;
 
 /// How long one mutation is retried, including elections.
@@ -57,7 +58,7 @@ impl Rows {
         &self,
         partition: PartitionId,
         mut draft: Draft,
-        mut seen: Timestamp,
+        seen: Timestamp,
         body: Option<&mut PendingBody>,
     ) -> Proposed {
         let operation = &draft.operation;
@@ -122,7 +123,26 @@ impl Rows {
         let span = self.trace.parent().child("commit");
         span.set_number("meridian.partition", partition.0.into());
         draft.trace = span.trace_context();
+        let need = draft.operation.conditional_bucket().and_then(|bucket| self.trace.mandate_for(bucket));
+        draft.decided = need.as_ref().map(|need| Box::new(need.decided.clone()));
+        let proposed = self.attempt_until(deadline, partition, (draft, seen), body, need.as_ref()).await;
+        if let Some(need) = need.filter(|need| need.decider != self.node.datacenter) {
+            self.return_mandate(partition, need);
+        }
+        proposed
+    }
+
+    /// Makes the attempts of one proposal.
+    async fn attempt_until(
+        &self,
+        deadline: Instant,
+        partition: PartitionId,
+        (mut draft, mut seen): (Draft, Timestamp),
+        body: Option<&mut PendingBody>,
+        need: Option<&MandateNeed>,
+    ) -> Proposed {
         let request = entropy::request_id();
+        let mut has_fetched = false;
         let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
         let (mut certain, mut first_above) = (true, seen);
         seen = seen.max(self.node.clock.vouched());
@@ -138,6 +158,16 @@ impl Rows {
             draft.retry_above = (!certain && first_above > Timestamp::ZERO).then_some(first_above);
             let attempt = self.node.meta.propose(partition, request, draft.clone(), seen);
             let error = match tokio::time::timeout_at(deadline, attempt).await {
+                Ok(Ok(Outcome::Refused(Refusal::NoMandate))) if Instant::now() + RETRY_DELAY_MAX < deadline => {
+                    if std::mem::replace(&mut has_fetched, true) {
+                        backoff.pause().await;
+                    }
+                    let need = need.expect("only a proposal that needs a mandate is refused for it");
+                    match self.fetch_mandate(partition, need, deadline - RETRY_DELAY_MAX).await {
+                        Ok(()) => continue,
+                        Err(error) => return Proposed { outcome: Err(error), certain },
+                    }
+                }
                 Ok(Ok(outcome)) => {
                     self.note_outcome(partition, &outcome).await;
                     return Proposed { outcome: Ok(outcome), certain };

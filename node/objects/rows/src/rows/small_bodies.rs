@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use meridian_chunks::{ChunkStore, EncodedChunk, HeldBody, ProposedChunks};
-use meridian_index::{ChunkRef, Draft};
+use meridian_index::{ChunkRef, Draft, Outcome, Refusal};
 use meridian_partitions::{BodyStore, MetaError, SentBody, SettleNeedle};
 use meridian_types::{FeatureLevel, PartitionId, RequestId, Timestamp, WriteCode};
 use tokio::time::Instant;
@@ -73,6 +73,7 @@ impl Rows {
             let (sent, above) = (SentBody { code, data, plain_length, is_compressed, is_named }, now.max(*seen));
             let attempt = self.node.meta.propose_with_body(partition, request, draft.clone(), above, sent);
             match tokio::time::timeout_at(deadline, attempt).await.unwrap_or(Err(MetaError::Unknown { partition })) {
+                Ok(Some((Outcome::Refused(Refusal::NoMandate), _))) => {}
                 Ok(Some((outcome, volume))) => {
                     self.trace.note_volume(volume);
                     self.note_outcome(partition, &outcome).await;

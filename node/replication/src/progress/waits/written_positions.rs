@@ -31,8 +31,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Waits {
     /// Waits until this datacenter has applied the log entries that `written` names. `origin` is the datacenter that
-    /// accepted the write.
-    pub async fn await_written(&self, origin: DatacenterId, written: WrittenPositions) {
+    /// accepted the write. Returns whether they have arrived.
+    pub async fn await_written(&self, origin: DatacenterId, written: WrittenPositions) -> bool {
         let wait = self.local.config.limits.session_wait;
         let until = Instant::now() + wait;
         let is_here = async {
@@ -44,10 +44,12 @@ impl Waits {
                 WrittenPositions::Many => self.is_everything_applied(origin, until).await,
             }
         };
-        if !tokio::time::timeout_at(until, is_here).await.unwrap_or(false) {
+        let is_here = tokio::time::timeout_at(until, is_here).await.unwrap_or(false);
+        if !is_here {
             let from = self.peers.name_of(origin);
-            tracing::info!(%from, "a forwarded write has not been replicated here yet; responding without waiting");
+            tracing::info!(%from, "the writes of a forwarded request have not been replicated here in time");
         }
+        is_here
     }
 
     /// Waits until this datacenter has applied every write that `origin` has acknowledged so far.

@@ -1,4 +1,4 @@
-// The settings of a bucket that only administrators have: its owner, quota, class, home and loss budget.
+// The settings of a bucket that only administrators have: its owner, quota, class, home, decider and loss budget.
 
 import { type Schema, admin } from "../../api/admin";
 import { counted, date, exactSize, parseSize, size, span } from "../../format";
@@ -111,6 +111,19 @@ export const Placement = ({ bucket }: { bucket: string }) => (
           force
             ? admin.post("buckets/{bucket}/takeover", { bucket }, { home }).then(showRisk)
             : admin.put("buckets/{bucket}/home", { bucket }, { home });
+        const decider = (
+          <>
+            <Select
+              label="Decided in"
+              name="conditions"
+              options={[...named(status.datacenters), ["local", "each datacenter: two writers can both win"]]}
+              value={info.decider ?? "local"}
+            />
+            {set("--conditions DATACENTER")}
+          </>
+        );
+        const moveDecider: Send = ({ conditions }) =>
+          admin.put("buckets/{bucket}/conditions", { bucket }, { conditions });
         const loss = (
           <>
             <Field
@@ -165,6 +178,9 @@ export const Placement = ({ bucket }: { bucket: string }) => (
             </Setting>
             <Setting title="Home" action={change("Home", home, moveHome)}>
               {info.home ? `only ${info.home} accepts writes` : "every datacenter accepts writes"}
+            </Setting>
+            <Setting title="Conditional writes" action={change("Conditional writes", decider, moveDecider)}>
+              {info.decider ? `decided in ${info.decider}` : "decided in each datacenter, so two writers can both win"}
             </Setting>
             <Setting title="Loss budget" action={change("Loss budget", loss, setLoss)}>
               {budget ? `at most the last ${span(budget.max_loss_ms)} of writes` : "none"}
