@@ -50,9 +50,11 @@ pub enum Workload {
     /// It is drawn last, so it does not change the rest of a plan.
     #[value(skip)]
     Vdisks,
-    /// It is drawn after all others.
+    /// These two are drawn after all others.
     #[value(skip)]
     Names,
+    #[value(skip)]
+    Commits,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -515,6 +517,9 @@ impl Plan {
         }
         if random.chance(300) {
             plan.add_clients(Workload::Names, random);
+        }
+        if random.chance(400) {
+            plan.add_clients(Workload::Commits, random);
         }
         plan
     }

@@ -153,7 +153,8 @@ impl Request {
 
     pub async fn send(&self, cluster: &Cluster, node: &Node) -> Response {
         let (Self { method, path, .. }, request) = (self, self.signed(cluster, node));
-        let (began, site) = (cluster.now(), node.datacenter.site.get());
+        let (began, sites) = (cluster.now(), cluster.datacenters());
+        let sites: Vec<_> = sites.iter().chain([&node.datacenter]).map(|it| (it, it.site.get())).collect();
         let (mut status, headers, body) =
             match cluster.connections.http.call(request, TIMEOUT).await.map(http::Response::into_parts) {
                 Ok((head, body)) => (head.status.as_u16(), head.headers, body),
@@ -169,7 +170,13 @@ impl Request {
             _ => Outcome::Unknown,
         };
         let is_remote = self.headers.iter().any(|(name, _)| *name == "x-meridian-ack");
-        let site = site.filter(|_| node.datacenter.site.get() == site);
+        let served_in = match headers.get("x-meridian-decided-in") {
+            Some(decider) => decider.to_str().ok(),
+            None if outcome == Outcome::Unknown && self.may_go_to_decider() => None,
+            None => Some(node.datacenter.name.as_str()),
+        };
+        let served_in = sites.iter().find(|(datacenter, _)| Some(datacenter.name.as_str()) == served_in);
+        let site = served_in.and_then(|(datacenter, site)| site.filter(|_| datacenter.site.get() == *site));
         let call = Call { began, ended: cluster.now(), outcome, site, is_remote };
         let response =
             Response { call, subject: path.split('?').next().unwrap_or(path).to_owned(), status, headers, body };
@@ -179,6 +186,13 @@ impl Request {
         cluster.journal.note(call.ended, &response.subject, text);
         cluster.journal.count(&format!("response {status:03}"));
         response
+    }
+
+    fn may_go_to_decider(&self) -> bool {
+        let has = |wanted: &str| self.headers.iter().any(|(name, _)| *name == wanted);
+        ["PUT", "DELETE"].contains(&self.method)
+            && ["if-match", "if-none-match", "x-amz-write-offset-bytes"].into_iter().any(has)
+            && !has("meridian-conditions")
     }
 
     /// Repeats the request until it succeeds or gets 404. Otherwise the key can't be read (C16).

@@ -7,6 +7,7 @@ mod classes;
 mod clocks;
 mod codes;
 mod datacenters;
+mod deciders;
 mod disks;
 mod drives;
 mod founding;
@@ -78,6 +79,7 @@ pub fn all() -> Vec<Scenario> {
         backups::all,
         classes::all,
         codes::all,
+        deciders::all,
         drives::all,
         founding::all,
         history::all,

@@ -1,6 +1,7 @@
 //! The clients. Each workload has a bucket, a history, and a checker for that history. Several clients of a workload
 //! run at once, and share a few keys, so that they meet.
 
+mod commits;
 mod conflicts;
 mod inventory;
 mod moments;
@@ -24,6 +25,7 @@ use crate::journal::check;
 use crate::plan::{Workload, pick};
 use crate::requests::Request;
 
+pub use commits::Creation;
 pub use inventory::{Inventory, Kept, WITNESS_BYTES_MIN};
 pub use moments::Moments;
 pub use names::{ANN, BEN, buckets_of, create_accounts};
@@ -83,6 +85,7 @@ impl Workloads {
                     vdisks = Some(Rc::clone(&model));
                     model
                 }
+                Workload::Commits => Rc::new(commits::Commits::create(cluster).await?),
                 Workload::Names => create_accounts(cluster).await.map(|()| Rc::<names::Names>::default())?,
                 Workload::Renames => {
                     create_bucket(cluster, "renames").await.map(|()| Rc::<renames::Renames>::default())?

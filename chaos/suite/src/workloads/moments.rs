@@ -224,6 +224,8 @@ impl Moments {
             Request::s3("PUT", path).header("x-meridian-edit", format!("size={};offset={offset}", value.0)).body(added)
         };
         let places = bucket.begin(cluster, &[(key, Some(value))]);
+        // Like a mount, which reads and writes in one datacenter.
+        let request = request.header("meridian-conditions", "local");
         let call = request.header("if-match", read.header("etag")).send(cluster, node).await.call;
         bucket.end(places, counted(cluster, "edit", call), Rank::Client);
         Ok(())

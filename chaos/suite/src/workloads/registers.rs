@@ -306,12 +306,17 @@ impl Model for Registers {
             }
             for (value, swaps) in self.swaps.borrow().iter() {
                 let kept: Vec<_> = swaps.iter().filter(|swap| !self.is_excused(cluster, swap)).collect();
-                let may_both_succeed = |one: &Call, other: &Call| match self.kind {
-                    Workload::HomeRegisters => cluster.spans_takeover(one, other),
-                    _ => one.site.is_none() || one.site != other.site,
+                let may_both_succeed = |one: &Call, other: &Call| {
+                    self.kind == Workload::HomeRegisters && cluster.spans_takeover(one, other)
                 };
                 let is_atomic = (0..kept.len()).all(|at| kept[..at].iter().all(|one| may_both_succeed(one, kept[at])));
-                check!(cluster, "C1", "", is_atomic, "two conditional writes have replaced {value:?}: {swaps:?}");
+                check!(
+                    cluster,
+                    "one-winner",
+                    "",
+                    is_atomic,
+                    "two conditional writes have replaced {value:?}: {swaps:?}"
+                );
             }
             Ok(contents)
         })

@@ -24,11 +24,12 @@ fn extended(bytes: &[u8], tail: Value) -> Bytes {
     [bytes, &tail.bytes()[..]].concat().into()
 }
 
-/// Appends so little that the old chunks are worth keeping.
+/// Appends like a mount in `place`, and so little that the old chunks are worth keeping.
 async fn append_to_all(scene: Scene<'_>, place: &str, contents: &Contents) -> Result<Contents> {
     let tail = Value(100);
     for (key, bytes) in contents {
-        scene.call(place, append(&format!("/bucket/{key}"), bytes.len(), tail.bytes()), 200).await?;
+        let request = append(&format!("/bucket/{key}"), bytes.len(), tail.bytes());
+        scene.call(place, request.header("meridian-conditions", "local"), 200).await?;
     }
     Ok(contents.iter().map(|(key, bytes)| (key.clone(), extended(bytes, tail))).collect())
 }
