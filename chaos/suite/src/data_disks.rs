@@ -100,7 +100,7 @@ impl DataDisks<'_> {
         })
     }
 
-    fn set_unplugged(self, path: &str, is_unplugged: bool) -> Result<()> {
+    pub fn set_unplugged(self, path: &str, is_unplugged: bool) -> Result<()> {
         let simulator = self.0.testbed.simulator().context("data disks need the simulator")?;
         simulator.disk(self.1.machine.number).set_unplugged(Path::new(path), is_unplugged);
         Ok(())

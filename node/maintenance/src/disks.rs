@@ -11,6 +11,7 @@ mod watch;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -48,6 +49,8 @@ pub struct Disks {
     volumes: Arc<VolumeSet>,
     smart: Mutex<BTreeMap<DiskId, SmartReport>>,
     problem: Mutex<Option<String>>,
+    /// Set when `disk add` begins, which may put a failed disk back in use.
+    is_added: Arc<AtomicBool>,
 }
 
 /// Whether it should get new volumes, and has no room for one.
@@ -71,8 +74,10 @@ impl Disks {
             volumes: Arc::clone(volumes),
             smart: Mutex::default(),
             problem: Mutex::default(),
+            is_added: Arc::default(),
         });
-        workers.run("watch disks", |health| watch::run(Arc::clone(&disks.volumes), health));
+        workers
+            .run("watch disks", |health| watch::run(Arc::clone(&disks.volumes), Arc::clone(&disks.is_added), health));
         workers.run("move volumes between disks", |health| mover::run(Arc::clone(&disks), health));
         smart::start(&disks, smart_reports, workers);
         disks
@@ -281,6 +286,7 @@ impl Disks {
             let is_rebuilt = control.repairs().rebuild().is_some();
             let taken = takeover::take_over_disk(Arc::clone(&self.volumes), path.clone(), control.map(), is_rebuilt);
             taken.await.map_err(in_words).map_err(invalid)?;
+            self.is_added.store(true, Ordering::Relaxed);
         }
         let volumes = Arc::clone(&self.volumes);
         let changed = meridian_env::spawn_blocking(move || match action {

@@ -23,6 +23,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(disk_lost_after_a_seal_without_the_other_replica, shape(1, 3), LostTailAwaited),
         scenario!(disk_not_mounted_at_the_start, shape(2, 1).code([0, 0, 0]), DiskIdentityIgnored),
         scenario!(disks_return_at_each_others_paths, shape(1, 1)),
+        scenario!(disk_returns_right_after_its_failure, shape(1, 1)),
         scenario!(disk_returns_with_the_only_deletes, shape(2, 1), ReturningDiskForgetsDeletes),
         scenario!(disk_returns_with_an_inherited_mirror, shape(2, 3).code([1, 0, 0])),
         scenario!(forgetting_beside_a_failed_disk, shape(2, 1), FailedDiskCountsAsEmpty),
@@ -257,4 +258,26 @@ async fn forgetting_beside_a_failed_disk(scene: Scene<'_>) -> Result<()> {
     };
     tokio::try_join!(scene.forget("dc-b", "dc-a"), later)?;
     scene.expect_all("dc-b", "key", SIZES).await
+}
+
+/// A write takes the disk out of use between its failed probes. These must not count after `disk add`.
+async fn disk_returns_right_after_its_failure(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    let node = scene.node("dc-a");
+    let disks = DataDisks(&scene, &node);
+    let path = disks.replace_all().await?;
+    for step in 0..12 {
+        scene.insist("dc-a", put("before", 100)).await?;
+        disks.set_unplugged(&path, true)?;
+        tokio::time::sleep(Duration::from_millis(1000 + 250 * step)).await;
+        let returning = async {
+            let has_failed = async || !disks.active().await.is_ok_and(|active| active.contains(&path));
+            scene.as_soon_as("the disk has failed", has_failed).await?;
+            disks.plug_in(&path).await
+        };
+        tokio::join!(scene.send("dc-a", put("during", 100)), returning).1?;
+        pass(5).await;
+        ensure!(disks.active().await?.contains(&path), "the disk has failed again in step {step}");
+    }
+    Ok(())
 }

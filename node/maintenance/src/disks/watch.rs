@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use meridian_env::{DiskError, spawn_blocking};
@@ -44,13 +45,17 @@ impl Probe {
     }
 }
 
-pub(super) async fn run(volumes: Arc<VolumeSet>, health: Health) {
+pub(super) async fn run(volumes: Arc<VolumeSet>, is_added: Arc<AtomicBool>, health: Health) {
     let mut probes = BTreeMap::<DiskId, Probe>::new();
     for round in 0_u64.. {
         let writes = round.is_multiple_of(WRITING_ROUNDS);
         tokio::time::sleep(INTERVAL).await;
         let disks = volumes.data_disks().probed_disks();
         probes.retain(|disk, _| disks.contains(disk));
+        // A disk may have failed and returned since the last round. Its earlier errors no longer count.
+        if is_added.swap(false, Ordering::Relaxed) {
+            probes.values_mut().for_each(|probe| probe.errors = 0);
+        }
         let any_responds = probes.values().flat_map(|probe| &probe.running).any(JoinHandle::is_finished);
         for &disk in &disks {
             let (probe, probed) = (probes.entry(disk).or_default(), Arc::clone(&volumes));
