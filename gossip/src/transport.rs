@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
+use meridian_boxed::boxed;
 use meridian_env::net::UdpSocket;
 use meridian_types::Timestamp;
 use parking_lot::Mutex;
@@ -50,7 +50,7 @@ impl SealedTransport {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Transport for SealedTransport {
     async fn open(&self, _listen: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let socket = self.0.lock().take().context("the gossip socket was already opened")?;
@@ -90,7 +90,7 @@ impl SealedSocket {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Socket for SealedSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         self.follow_keys();

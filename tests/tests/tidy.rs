@@ -120,6 +120,23 @@ fn lines_do_not_exceed_their_maximum_width() {
     demand_none(&format!("lines with more than {COLUMNS_MAX} characters"), &wide);
 }
 
+/// Each such method can add seconds to every build; node/base/boxed/src/implementation.rs says why.
+#[test]
+fn traits_are_implemented_without_async_trait() {
+    let mut found = Vec::new();
+    for path in rust_files(&root()) {
+        let text = fs::read_to_string(&path).unwrap();
+        let lines: Vec<&str> = text.lines().map(str::trim).collect();
+        // `#[boxed]` can't add functions to an `Arc`.
+        let is_slow = |pair: &[&str]| {
+            pair[0].ends_with("async_trait]") && pair[1].starts_with("impl") && !pair[1].contains(" for Arc<")
+        };
+        let slow = lines.windows(2).zip(1..).filter(|(pair, _)| is_slow(pair));
+        found.extend(slow.map(|(_, number)| format!("{}:{number}", shown(&path))));
+    }
+    demand_none("implementations that need #[boxed] instead of #[async_trait]", &found);
+}
+
 #[test]
 fn file_and_module_names_are_descriptive() {
     let vague: Vec<String> = rust_files(&root())

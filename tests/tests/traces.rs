@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use http::{Method, StatusCode};
+use meridian_boxed::boxed;
 use meridian_tests::{Cluster, ClusterOptions, S3, Shape, object_path, replicate, wait_until};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};
 use opentelemetry_proto::tonic::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
@@ -58,7 +59,7 @@ fn labels(attributes: &[KeyValue]) -> BTreeMap<String, String> {
     attributes.iter().map(label).collect()
 }
 
-#[tonic::async_trait]
+#[boxed]
 impl TraceService for Receiver {
     async fn export(
         &self,

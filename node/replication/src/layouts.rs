@@ -12,9 +12,9 @@ mod tiers;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
+use meridian_boxed::boxed;
 use meridian_coding::{LayoutContext, Layouts, SegmentRefusal};
 use meridian_control::LayoutChange;
 use meridian_index::DatacenterState;
@@ -275,7 +275,7 @@ impl SharedLayouts {
 /// A weak reference avoids a cycle, because `SharedLayouts` owns the `Layouts` that own this value.
 struct Context(Weak<SharedLayouts>);
 
-#[async_trait]
+#[boxed]
 impl LayoutContext for Context {
     async fn call(
         &self,

@@ -15,8 +15,8 @@ pub use bulk_server::{ForwardHandler, serve_bulk};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::future::BoxFuture;
+use meridian_boxed::boxed;
 use meridian_control::{DatacenterMap, PeerRecord, RememberedBoot};
 use meridian_env::HybridClock;
 use meridian_index::WriteFreezeAttempt;
@@ -194,7 +194,7 @@ impl ReplicationService {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl ReplicationRpc for ReplicationService {
     type NodeVolumesStream = Parts;
     type ListMirrorsStream = Parts;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use meridian_boxed::boxed;
 use meridian_types::NodeId;
 use meridian_wire::streams::streams_client::StreamsClient;
 use meridian_wire::streams::streams_server::{Streams, StreamsServer};
@@ -157,7 +158,7 @@ impl PeerStreams {
     }
 }
 
-#[tonic::async_trait]
+#[boxed]
 impl Streams for PeerStreams {
     type OpenStream = BoxStream<'static, Result<Frames, Status>>;
 

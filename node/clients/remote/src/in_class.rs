@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures::stream::BoxStream;
+use meridian_boxed::boxed;
 use object_store::path::Path;
 use object_store::{
     Attribute, CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
@@ -22,7 +23,7 @@ impl fmt::Display for InClass {
     }
 }
 
-#[async_trait::async_trait]
+#[boxed]
 impl ObjectStore for InClass {
     async fn put_opts(&self, path: &Path, payload: PutPayload, mut options: PutOptions) -> Result<PutResult> {
         options.attributes.insert(Attribute::StorageClass, self.class.clone().into());

@@ -13,6 +13,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_RANGE};
 use http::{HeaderValue, Method, Response, StatusCode};
 use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
+use meridian_boxed::boxed;
 use meridian_outside::Dependency;
 use meridian_s3_client::{HttpClient, SendError, whole_body};
 use object_store::ClientOptions;
@@ -86,7 +87,7 @@ impl HttpConnector for Transport {
     }
 }
 
-#[async_trait::async_trait]
+#[boxed]
 impl HttpService for Transport {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         request.headers_mut().insert(SENDER_HEADER, self.sender.clone());

@@ -20,8 +20,8 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use meridian_boxed::boxed;
 use meridian_types::{Fid, FileGeneration, LayoutId, LayoutRecord, NeedleKey, VolumeId};
 use meridian_volume::{DeleteCount, NeedleList, SegmentDraft, SegmentName, VolumeError, VolumeLayout, VolumeSet};
 use meridian_wire::LocalNode;
@@ -122,7 +122,7 @@ impl Layouts {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl VolumeLayout for Layouts {
     async fn read(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, VolumeError> {
         match self.volumes.read(fid, range.clone()).await {

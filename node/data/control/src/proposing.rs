@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use meridian_boxed::boxed;
 use meridian_env::HybridClock;
@@ -260,7 +259,7 @@ struct CommandsOfOthers {
     wait: Duration,
 }
 
-#[async_trait]
+#[boxed]
 impl ForwardHandler for CommandsOfOthers {
     async fn handle(&self, body: Bytes) -> Result<Bytes, String> {
         Command::decode(&body, self.understood).map_err(|error| error.to_string())?;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use meridian_boxed::boxed;
 use meridian_coding::{Nodes, SegmentRefusal};
 use meridian_types::{LayoutRecord, NodeId, VolumeId};
 use tokio::time::Instant;
@@ -18,7 +18,7 @@ pub(crate) struct SegmentCalls {
     pub pace: Arc<CopyPace>,
 }
 
-#[async_trait]
+#[boxed]
 impl Nodes for SegmentCalls {
     fn is_up(&self, node: NodeId) -> bool {
         !self.peers.is_suspect(node) && self.peers.directory().is_none_or(|directory| directory.is_live(node))

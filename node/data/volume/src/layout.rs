@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use meridian_boxed::boxed;
 use meridian_types::{Fid, FileGeneration, NeedleKey, VolumeId};
 
 use crate::{DeleteCount, VolumeError, VolumeSet};
@@ -51,7 +52,7 @@ pub trait VolumeLayout: Send + Sync {
     fn delete_counts(&self) -> Vec<DeleteCount>;
 }
 
-#[async_trait]
+#[boxed]
 impl VolumeLayout for VolumeSet {
     async fn read(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, VolumeError> {
         VolumeSet::read(self, fid, range).await

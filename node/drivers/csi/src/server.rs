@@ -58,7 +58,7 @@ type Reply<T> = Result<Response<T>, Status>;
 
 struct Identity;
 
-#[tonic::async_trait]
+#[meridian_boxed::boxed]
 impl identity_server::Identity for Identity {
     async fn get_plugin_info(&self, _: Request<Empty>) -> Reply<wire::GetPluginInfoResponse> {
         let (name, vendor_version) = (DRIVER_NAME.to_owned(), env!("CARGO_PKG_VERSION").to_owned());

@@ -8,7 +8,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use async_trait::async_trait;
+use meridian_boxed::boxed;
 use meridian_index::{
     ComparisonRequest, CopyPhase, Correction, IndexMachine, decode_corrections, encode_corrections, queries,
     respond_to_comparison,
@@ -55,7 +55,7 @@ impl ComparisonService {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl ComparisonRpc for ComparisonService {
     async fn compare_rows(&self, request: Request<CompareRowsRequest>) -> Result<Response<CompareRowsReply>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());

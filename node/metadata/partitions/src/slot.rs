@@ -9,7 +9,6 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
 use meridian_boxed::boxed;
@@ -494,7 +493,7 @@ impl Slot {
 /// Handles requests that other nodes forward because they consider this node the leader. These requests are never
 /// forwarded a second time: a node that is no longer the leader responds with `NotLeader`, which names the current
 /// leader if it is known.
-#[async_trait]
+#[boxed]
 impl ForwardHandler for Slot {
     async fn handle(&self, body: Bytes) -> Result<Bytes, String> {
         let reply = match decode_forwarded(&body)? {

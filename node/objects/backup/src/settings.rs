@@ -7,7 +7,6 @@ pub(crate) mod drives;
 
 use std::fmt;
 
-use async_trait::async_trait;
 use meridian_admin_api::BackupRequest;
 use meridian_boxed::boxed;
 use meridian_env::entropy;
@@ -384,7 +383,7 @@ async fn revise_backups(
 /// The backups and cloud drives of a cluster, as users of its remotes.
 pub struct BackupUses<'o>(pub &'o Objects);
 
-#[async_trait]
+#[boxed]
 impl RemoteUsers for BackupUses<'_> {
     async fn uses(&self, remote: &str) -> Result<Vec<String>, ObjectError> {
         let use_by = |bucket: &BucketRow| {

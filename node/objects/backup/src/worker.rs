@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use meridian_admin_api::JobReport;
+use meridian_boxed::boxed;
 use meridian_index::{
     BackupBacklog, BackupProgress, BackupState, BucketRow, Having, all_backup_progress, queries, query,
 };
@@ -161,7 +161,7 @@ impl Backups {
 /// Also the write-back of cloud drives.
 pub struct BackupJobs;
 
-#[async_trait]
+#[boxed]
 impl JobKind for BackupJobs {
     fn name(&self) -> &'static str {
         "backup"

@@ -15,7 +15,6 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use meridian_admin_api::DriveUsage;
 use meridian_backup::Drive;
 use meridian_boxed::boxed;
@@ -290,7 +289,7 @@ impl RemoteBase {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Base for RemoteBase {
     async fn look_up(&self, objects: &Objects, (bucket, key, version): VersionRef<'_>) -> Result<ReadRow, ObjectError> {
         self.of_request(objects).drive_row(bucket, key, version).await

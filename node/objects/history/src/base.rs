@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use meridian_boxed::boxed;
 use meridian_index::{
     BucketRow, Capability, Condition, Draft, Fork, ImportOperation, ObjectOutcome, ObjectVersion, Original, Outcome,
@@ -24,7 +23,7 @@ use crate::history::moments::Past;
 /// The base of forks and of past names.
 pub(crate) struct HistoryBase;
 
-#[async_trait]
+#[boxed]
 impl Base for HistoryBase {
     async fn look_up(&self, objects: &Objects, (bucket, key, version): VersionRef<'_>) -> Result<ReadRow, ObjectError> {
         let history = History::of(objects.buckets());

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::future::try_join_all;
 use meridian_admin_api::JobReport;
+use meridian_boxed::boxed;
 use meridian_env::Backoff;
 use meridian_index::query::{self, Query, Which};
 use meridian_index::{
@@ -254,7 +254,7 @@ fn given_to(fork: &BucketRow) -> DatacenterId {
 /// The forks that still need their parents.
 pub struct ForkJobs;
 
-#[async_trait]
+#[boxed]
 impl JobKind for ForkJobs {
     fn name(&self) -> &'static str {
         "fork"

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use meridian_boxed::boxed;
 use meridian_control::Control;
 use meridian_index::{BucketRow, ObjectVersion};
 use meridian_object::{BucketEvent, Buckets, Retainer};
@@ -67,7 +67,7 @@ impl History {
 
 struct Attached(Arc<Node>);
 
-#[async_trait]
+#[boxed]
 impl Retainer for Attached {
     async fn follow(&self, buckets: &Buckets, bucket: &BucketRow, event: BucketEvent) -> Result<(), ObjectError> {
         let history = History::of(buckets);

@@ -101,7 +101,7 @@ pub trait SourceStore: Send + Sync {
 /// The base of the buckets that are being imported.
 struct SourceBase(Arc<dyn SourceStore>);
 
-#[async_trait]
+#[boxed]
 impl Base for SourceBase {
     async fn look_up(&self, objects: &Objects, (bucket, key, version): VersionRef<'_>) -> Result<ReadRow, ObjectError> {
         row_here_or_there(objects, &*self.0, bucket, key, version).await

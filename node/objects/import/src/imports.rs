@@ -11,7 +11,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use http::StatusCode;
 use meridian_boxed::boxed;
 use meridian_index::Having;
@@ -187,7 +186,7 @@ struct OldBody {
     size: u64,
 }
 
-#[async_trait]
+#[boxed]
 impl BaseBytes for OldBody {
     async fn parts(&self) -> Result<Vec<PartSize>, ObjectError> {
         let Some((_, count)) = self.etag.split_once('-').filter(|(_, count)| *count != "0") else {
@@ -305,7 +304,7 @@ impl Imports {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl SourceStore for Imports {
     async fn look(
         &self,

@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use meridian_admin_api::{
     Amount, BucketReport, ChangeRequest, ImportReport, ImportState, JobReport, StartBucket, StartRequest,
 };
@@ -293,7 +292,7 @@ fn stored_import(
 
 pub struct ImportJobs;
 
-#[async_trait]
+#[boxed]
 impl JobKind for ImportJobs {
     fn name(&self) -> &'static str {
         "import"

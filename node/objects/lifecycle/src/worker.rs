@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::{StreamExt, stream};
 use meridian_admin_api::JobReport;
 use meridian_backup::ExpiryCheck;
+use meridian_boxed::boxed;
 use meridian_control::Control;
 use meridian_index::{
     BucketRow, ChunkRef, DocumentKind, Having, LifecycleMark, LifecyclePass, ListedVersion, ObjectOperation,
@@ -561,7 +561,7 @@ pub(crate) fn common_prefix(rules: &[LifecycleRule]) -> String {
 
 pub struct LifecycleJobs;
 
-#[async_trait]
+#[boxed]
 impl JobKind for LifecycleJobs {
     fn name(&self) -> &'static str {
         "lifecycle"

@@ -10,9 +10,9 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
+use meridian_boxed::boxed;
 use meridian_control::{CommittedLengths, VolumeRecord};
 use meridian_replicas::MirrorReader;
 use meridian_topology::FileCensus;
@@ -31,7 +31,7 @@ const RESPONSE_WAIT: Duration = Duration::from_secs(1);
 /// A weak reference avoids a cycle: `Peers` owns `Control`, and `Control` owns this value.
 pub(crate) struct KnownFiles(pub Weak<Peers>);
 
-#[async_trait]
+#[boxed]
 impl CommittedLengths for KnownFiles {
     async fn committed(&self, volume: VolumeId) -> u64 {
         let Some(peers) = self.0.upgrade() else { return 0 };
@@ -85,7 +85,7 @@ async fn mirror_length(peers: &Peers, source: &Source, volume: VolumeId, fence: 
     if copy.live { Ok(copy.length_bytes) } else { Err(format!("node {}, which has a mirror, is silent", copy.node)) }
 }
 
-#[async_trait]
+#[boxed]
 impl MirrorReader for KnownFiles {
     async fn range(
         &self,

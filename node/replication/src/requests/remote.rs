@@ -12,11 +12,11 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::{Buf, Bytes};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use http::StatusCode;
+use meridian_boxed::boxed;
 use meridian_index::{ChunkRef, UniqueName, WriteFreezeAttempt, WriteFreezeOutcome};
 use meridian_object::{
     BudgetEvent, ForeignBytes, ForeignChunks, ForeignError, NameReply, OtherDatacenters, WriteFreezePosition,
@@ -83,7 +83,7 @@ impl Remote {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl ForeignChunks for Remote {
     async fn before_append(&self, size: usize) {
         self.lags.before_append(size).await;
@@ -111,7 +111,7 @@ impl ForeignChunks for Remote {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl ForeignBytes for Remote {
     async fn delete_at_owner(&self, fid: Fid) -> Result<(), ForeignError> {
         self.delete_needle_at_owner(fid).await
@@ -271,7 +271,7 @@ impl Remote {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl OtherDatacenters for Remote {
     fn holds_arrived(&self) -> Timestamp {
         self.stable.holds_arrived()

@@ -4,8 +4,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use http::{Request, Response};
+use meridian_boxed::boxed;
 use meridian_http_listener::{Peer, TlsVersion};
 use meridian_object::{ForeignError, WrittenPositions};
 use meridian_replication::{ForwardHandler, ForwardedClient, Replication};
@@ -16,7 +16,7 @@ use meridian_types::DatacenterId;
 /// The other datacenters, as targets of forwarded requests.
 pub(crate) struct Elsewhere(pub(crate) Replication);
 
-#[async_trait]
+#[boxed]
 impl Forward for Elsewhere {
     fn is_other_member(&self, datacenter: DatacenterId) -> bool {
         self.0.forwarding.is_other_member(datacenter)

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Result;
-use async_trait::async_trait;
+use meridian_boxed::boxed;
 use meridian_control::{cluster_maps, remembered_boot, remembered_session};
 use meridian_store::GroupId;
 use meridian_topology::DiskState;
@@ -193,7 +193,7 @@ impl Founding {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Introductions for Founding {
     async fn introduce(&self, request: Request<IntroduceRequest>) -> Result<Response<IntroduceReply>, Status> {
         let shown = PeerCertificates::of(&request);

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use async_trait::async_trait;
 use futures::future::join_all;
+use meridian_boxed::boxed;
 use meridian_control::remembered_session;
 use meridian_replication::{BootMemory, Replication};
 use meridian_store::{GroupId, Store};
@@ -171,7 +171,7 @@ pub async fn await_introduction(config: &NodeConfig) -> Result<Introduction> {
 
 struct FirstCaller(mpsc::Sender<Introduction>);
 
-#[async_trait]
+#[boxed]
 impl Introductions for FirstCaller {
     async fn introduce(&self, request: Request<IntroduceRequest>) -> Result<Response<IntroduceReply>, Status> {
         let introduction = Introduction::decode(request.into_inner());

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use async_trait::async_trait;
 use meridian_admin_api::{
     AccessExplanation, AccessQuestion, FullCopyProgress, LocalVolume, NodeSummary, PartitionSummary, Readiness,
     RuleReport, SealedReport, SecretsListing, SecretsStep, Status, WorkerListing,
 };
+use meridian_boxed::boxed;
 use meridian_control::{Control, DatacenterMap, NodeState, PLACEMENT_FREE_BYTES_MIN};
 use meridian_env::Room;
 use meridian_events::Events;
@@ -111,7 +111,7 @@ impl View {
 /// A node is not ready while a sync of its store takes this many seconds.
 const HANGING_SYNC_S_MIN: u64 = 10;
 
-#[async_trait]
+#[boxed]
 impl NodeView for View {
     fn readiness(&self) -> Readiness {
         if self.stopping.load(Ordering::Relaxed) {

@@ -12,9 +12,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::Result;
-use async_trait::async_trait;
 use futures::future::join_all;
 use meridian_admin_api::{NodeRef, SealedTexts};
+use meridian_boxed::boxed;
 use meridian_types::NodeId;
 use meridian_wire::common::Caller;
 use meridian_wire::secrets::secrets_client::SecretsClient;
@@ -350,7 +350,7 @@ impl SecretExchange {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl Secrets for SecretExchange {
     async fn exchange(&self, request: Request<ExchangeRequest>) -> Result<Response<ExchangeReply>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());

@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
+use meridian_boxed::boxed;
 use meridian_object::{Identity, Objects, SessionError};
 use meridian_rest::AdminKeys;
 use meridian_s3::{CatalogUsers, CredentialsError, CredentialsProvider, Principal};
@@ -41,7 +41,7 @@ impl Users {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl AdminKeys for Users {
     async fn secret_of(&self, access_key: &str) -> Result<Option<SecretKey>, String> {
         let principal = self.principal(access_key).await.map_err(|CredentialsError(reason)| {
@@ -61,7 +61,7 @@ impl AdminKeys for Users {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl CredentialsProvider for Users {
     async fn principal(&self, access_key: &str) -> Result<Option<Principal>, CredentialsError> {
         if let Some(administrator) = self.administrator(access_key) {

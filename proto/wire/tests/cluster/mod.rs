@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
+use meridian_boxed::boxed;
 use meridian_types::{ClusterId, DatacenterId, NodeId};
 use meridian_wire::raft::raft_server::{Raft, RaftServer};
 use meridian_wire::raft::{
@@ -109,7 +110,7 @@ impl Drop for Served {
 
 struct Echo(Arc<AtomicU64>);
 
-#[tonic::async_trait]
+#[boxed]
 impl Raft for Echo {
     async fn exchange(&self, request: Request<RaftMessage>) -> Result<Response<RaftReply>, Status> {
         self.0.fetch_add(1, Ordering::Relaxed);

@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, Weak};
 
-use async_trait::async_trait;
+use meridian_boxed::boxed;
 use meridian_replicas::{FileHolders, NodeAddress, Placement, ReplicaDirectory, Stage};
 use meridian_types::{DatacenterName, LayoutRecord, NodeId, VolumeId};
 use meridian_wire::tls::server_name;
@@ -39,7 +39,7 @@ pub(crate) fn placement(record: &VolumeRecord) -> Placement {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl ReplicaDirectory for Directory {
     fn volume(&self, volume: VolumeId) -> Option<Placement> {
         let writable = self.writable.upgrade()?;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use meridian_boxed::boxed;
 use meridian_control::{
     Command, CommittedLengths, Control, ControlConfig, ControlError, ControlMachine, NodeInfo, Response, VolumeState,
 };
@@ -37,7 +38,7 @@ pub struct Stack {
 /// Reports that the mirrors of every volume have this many bytes.
 pub struct MirrorLength(pub u64);
 
-#[async_trait::async_trait]
+#[boxed]
 impl CommittedLengths for MirrorLength {
     async fn committed(&self, _volume: VolumeId) -> u64 {
         self.0

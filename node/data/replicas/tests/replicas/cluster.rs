@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use meridian_boxed::boxed;
 use meridian_env::disk::{Fault, FaultFileSystem, SimulatedFileSystem};
 use meridian_env::{ClockConfig, FileSystem, HybridClock, RealFileSystem, SystemClock};
 use meridian_replicas::{
@@ -84,7 +84,7 @@ struct Directory {
     reported: watch::Sender<u64>,
 }
 
-#[async_trait]
+#[boxed]
 impl ReplicaDirectory for Directory {
     fn volume(&self, volume: VolumeId) -> Option<Placement> {
         self.registry.lock().volumes.get(&volume).cloned()

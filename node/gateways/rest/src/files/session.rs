@@ -10,10 +10,10 @@
 use std::future::Future;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::Response;
+use meridian_boxed::boxed;
 use meridian_object::{ACK_HEADER, AFTER_HEADER, AckTurn, ObjectError, Objects, RequestSender, RequestTrace};
 use meridian_sigv4::Claim;
 
@@ -29,7 +29,7 @@ struct Administrator {
     access_key: String,
 }
 
-#[async_trait]
+#[boxed]
 impl RequestSender for Administrator {
     fn is_admin(&self) -> bool {
         true

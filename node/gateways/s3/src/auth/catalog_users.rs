@@ -1,7 +1,7 @@
 //! The `CredentialsProvider` that a node's gateway uses. It reads the users from the catalog, the partition that stores
 //! buckets, users, keys and policies.
 
-use async_trait::async_trait;
+use meridian_boxed::boxed;
 use meridian_object::{KeyHolder, Objects, SessionError, SessionHolder};
 use meridian_sigv4::SecretKey;
 
@@ -17,7 +17,7 @@ impl CatalogUsers {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl CredentialsProvider for CatalogUsers {
     async fn principal(&self, access_key: &str) -> Result<Option<Principal>, CredentialsError> {
         let holder = self.0.accounts().key_holder(access_key).await;

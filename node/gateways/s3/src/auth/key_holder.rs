@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use meridian_boxed::boxed;
 use meridian_object::{ObjectError, RequestSender, SessionError, SourceKey};
 use meridian_sigv4::SecretKey;
 use s3s::{S3ErrorCode, S3Result};
@@ -107,7 +107,7 @@ impl Signer {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl RequestSender for Signer {
     fn is_admin(&self) -> bool {
         self.principal.is_admin()

@@ -336,7 +336,6 @@ fn missing_method(method: &Method, resource: Resource, methods: Methods) -> S3Er
 mod tests {
     use std::sync::Arc;
 
-    use async_trait::async_trait;
     use parking_lot::Mutex;
     use s3s::access::{S3Access, S3AccessContext};
     use s3s::auth::{S3Auth, SecretKey};
@@ -374,10 +373,9 @@ mod tests {
 
     struct Nothing;
 
-    #[async_trait]
     impl S3 for Nothing {}
 
-    #[async_trait]
+    #[meridian_boxed::boxed]
     impl S3Auth for Nothing {
         async fn get_secret_key(&self, _: &str) -> S3Result<SecretKey> {
             Err(access_denied())
@@ -387,7 +385,7 @@ mod tests {
     /// Records the routing of s3s.
     struct Routes(Arc<Mutex<String>>);
 
-    #[async_trait]
+    #[meridian_boxed::boxed]
     impl S3Access for Routes {
         async fn check(&self, cx: &mut S3AccessContext<'_>) -> S3Result<()> {
             *self.0.lock() = cx.s3_op().name().to_owned();

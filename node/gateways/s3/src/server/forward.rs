@@ -291,7 +291,7 @@ mod tests {
 
     struct Members;
 
-    #[async_trait]
+    #[meridian_boxed::boxed]
     impl Forward for Members {
         fn is_other_member(&self, datacenter: DatacenterId) -> bool {
             datacenter.get() == 2

@@ -1,7 +1,7 @@
 //! The supported operations, by their names in the s3s library. Each one is implemented by a method of
 //! `ObjectGateway` or `BucketGateway`. s3s responds to all other operations with 501 NotImplemented.
 
-use async_trait::async_trait;
+use meridian_boxed::boxed;
 use s3s::dto;
 use s3s::{S3, S3Request, S3Response, S3Result};
 
@@ -18,7 +18,7 @@ pub(super) struct Operations {
 
 macro_rules! operations {
     ($($method:ident $part:ident.$handler:ident $operation:ident $input:ident $output:ident;)*) => {
-        #[async_trait]
+        #[boxed]
         impl S3 for Operations {
             $(
                 async fn $method(&self, request: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {

@@ -5,9 +5,9 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use async_trait::async_trait;
 use futures::StreamExt;
 use http::Request;
+use meridian_boxed::boxed;
 use meridian_http_listener::KeyLimits;
 use meridian_sigv4::{Credentials, PayloadHash, Scope, SecretKey, sign};
 use parking_lot::Mutex;
@@ -36,7 +36,7 @@ const SECRET: &str = "secret";
 #[derive(Default)]
 struct Fake(Mutex<HashMap<String, Vec<u8>>>);
 
-#[async_trait]
+#[boxed]
 impl S3 for Fake {
     async fn put_object(&self, request: S3Request<dto::PutObjectInput>) -> S3Result<S3Response<dto::PutObjectOutput>> {
         let S3Request { input, headers, extensions, .. } = request;
@@ -108,7 +108,7 @@ impl S3 for Fake {
 
 struct Users;
 
-#[async_trait]
+#[boxed]
 impl CredentialsProvider for Users {
     async fn principal(&self, access_key: &str) -> Result<Option<Principal>, CredentialsError> {
         let identity = Arc::new(crate::protocol::testing::identity("ann", true));

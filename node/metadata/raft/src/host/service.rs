@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use meridian_boxed::boxed;
 use meridian_index::Machine;
 use meridian_index::kv::Step;
 use meridian_store::{GroupId, GroupView};
@@ -260,7 +261,7 @@ fn refused(error: SnapshotError) -> Status {
     }
 }
 
-#[tonic::async_trait]
+#[boxed]
 impl RaftRpc for RaftService {
     async fn exchange(&self, request: Request<RaftMessage>) -> Result<Response<RaftReply>, Status> {
         let (shown, message) = (PeerCertificates::of(&request), request.into_inner());

@@ -9,10 +9,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use async_trait::async_trait;
 use futures::future::Shared;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use meridian_backup::format::{Checksum, Mark, source_of};
+use meridian_boxed::boxed;
 use meridian_chunks::{ByteStream, StreamError};
 use meridian_index::query::Which;
 use meridian_index::{BucketRow, DriveStep, ObjectVersion, Operation, PartSize, RemoteCopy};
@@ -45,7 +45,7 @@ pub(crate) struct DriveBytes {
     pub(crate) stable: Timestamp,
 }
 
-#[async_trait]
+#[boxed]
 impl BaseBytes for DriveBytes {
     async fn parts(&self) -> Result<Vec<PartSize>, ObjectError> {
         Ok(self.row.info.parts.clone())

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::StreamExt;
 use meridian_admin_api::JobReport;
 use meridian_boxed::boxed;
@@ -123,7 +122,7 @@ pub(super) fn scheduled_name(began_unix_ms: u64) -> String {
 
 pub struct ScheduleJobs;
 
-#[async_trait]
+#[boxed]
 impl JobKind for ScheduleJobs {
     fn name(&self) -> &'static str {
         "schedule"

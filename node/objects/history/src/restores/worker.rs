@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesOrdered;
 use meridian_accounts::Standings;
 use meridian_admin_api::JobReport;
+use meridian_boxed::boxed;
 use meridian_index::{
     BucketRow, Capability, HoldId, HoldKind, Moment, Operation, Outcome, RESTORE_START_MS_MAX, RestoreJob,
     RestoreOperation, RestoreOutcome, RestorePhase, RestoreProgress, query,
@@ -241,7 +241,7 @@ fn count(progress: &mut RestoreProgress, key: ObjectKey, outcome: KeyOutcome) {
 /// Only the datacenter that has started a restore knows it.
 pub struct RestoreJobs;
 
-#[async_trait]
+#[boxed]
 impl JobKind for RestoreJobs {
     fn name(&self) -> &'static str {
         "restore"

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use meridian_boxed::boxed;
 use meridian_env::{Cache, block_in_place, entropy};
 use meridian_index::{RemoteRow, query, remote_row};
 use meridian_outside::{Dependency, DependencyKind, Watched};
@@ -133,7 +134,7 @@ impl ProbeTarget {
     }
 }
 
-#[async_trait::async_trait]
+#[boxed]
 impl Remotes for RemoteClients {
     async fn open(&self, remote: &str, bucket: Option<&str>) -> Result<Arc<dyn ObjectStore>, RemoteError> {
         Ok(self.open_client(remote, bucket).await?.store)

@@ -11,8 +11,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::future::BoxFuture;
+use meridian_boxed::boxed;
 use meridian_chunks::{ChunkError, ReadLease};
 use meridian_index::{ObjectBody, ObjectVersion, VersionId, query};
 use meridian_rows::{ObjectError, Rows};
@@ -45,7 +45,7 @@ pub struct RowLease {
     pub(super) is_kept: Option<KeptCheck>,
 }
 
-#[async_trait]
+#[boxed]
 impl ReadLease for RowLease {
     fn is_due(&self) -> bool {
         self.found_at.elapsed() >= self.grace / CHECKS_IN_GRACE

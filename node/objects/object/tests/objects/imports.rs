@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use async_trait::async_trait;
+use meridian_boxed::boxed;
 use meridian_import::base::{self, Here, OldObject, SourceStore, There};
 use meridian_import::document;
 use meridian_import::versions::{self, ImportOutcome, ImportedSlot, ImportedVersion};
@@ -183,7 +183,7 @@ struct Fake {
 
 struct LargeBytes;
 
-#[async_trait]
+#[boxed]
 impl BaseBytes for LargeBytes {
     async fn parts(&self) -> Result<Vec<PartSize>, ObjectError> {
         Ok([3, 2].into_iter().zip(1..).map(|(size, number)| PartSize { number, size, checksum: None }).collect())
@@ -194,7 +194,7 @@ impl BaseBytes for LargeBytes {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl SourceStore for Fake {
     async fn look(
         &self,

@@ -6,7 +6,7 @@
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::{Arc, Weak};
 
-use async_trait::async_trait;
+use meridian_boxed::boxed;
 use meridian_chunks::{ChunkStore, EncodedChunk, HeldBody, ProposedChunks};
 use meridian_index::{ChunkRef, Draft, Outcome, Refusal};
 use meridian_partitions::{BodyStore, MetaError, SentBody, SettleNeedle};
@@ -26,7 +26,7 @@ pub(super) struct PendingBody {
 /// The reference is weak, because the store owns the partitions.
 struct Appender(Weak<ChunkStore>);
 
-#[async_trait]
+#[boxed]
 impl BodyStore for Appender {
     async fn append(&self, body: SentBody) -> Option<(ChunkRef, SettleNeedle)> {
         let SentBody { code, data, plain_length, is_compressed, is_named } = body;

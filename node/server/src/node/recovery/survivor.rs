@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use async_trait::async_trait;
+use meridian_boxed::boxed;
 use meridian_control::{
     ControlMachine, DatacenterMap, GroupRestart, SurvivingFile, cluster_maps, feature_level, renewed_incarnation,
     take_restarted_map,
@@ -164,7 +164,7 @@ pub(in crate::node) async fn serve_stopped(config: &NodeConfig, storage: &Storag
     Ok(())
 }
 
-#[async_trait]
+#[boxed]
 impl Recovery for Survivor {
     async fn step(&self, request: tonic::Request<StepRequest>) -> Result<tonic::Response<StepReply>, Status> {
         let peer = local_node(&self.config).check(request.get_ref().caller.as_ref())?;

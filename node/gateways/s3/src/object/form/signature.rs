@@ -110,7 +110,6 @@ fn parse(text: &str) -> S3Result<Credential<'_>> {
 
 #[cfg(test)]
 mod tests {
-    use async_trait::async_trait;
     use meridian_sigv4::{SecretKey, sign_policy};
 
     use super::*;
@@ -119,7 +118,7 @@ mod tests {
 
     struct Ann;
 
-    #[async_trait]
+    #[meridian_boxed::boxed]
     impl CredentialsProvider for Ann {
         async fn principal(&self, access_key: &str) -> Result<Option<Principal>, CredentialsError> {
             Ok((access_key == "AK/1").then(|| principal("ann", false)))

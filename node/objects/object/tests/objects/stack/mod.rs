@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use md5::{Digest, Md5};
+use meridian_boxed::boxed;
 use meridian_control::{Control, ControlConfig, NodeInfo};
 use meridian_env::{ClockConfig, HybridClock, RealFileSystem, SystemClock};
 use meridian_index::{WriteFreezeAttempt, WriteFreezeOutcome};
@@ -243,7 +243,7 @@ impl Elsewhere {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl ForeignChunks for Elsewhere {
     async fn fetch(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, ForeignError> {
         self.reachable()?;
@@ -259,7 +259,7 @@ impl ForeignChunks for Elsewhere {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl ForeignBytes for Elsewhere {
     fn known_copies(&self) -> Vec<KnownCopy> {
         self.copies.lock().clone()
@@ -274,7 +274,7 @@ impl ForeignBytes for Elsewhere {
     }
 }
 
-#[async_trait]
+#[boxed]
 impl OtherDatacenters for Elsewhere {
     fn holds_arrived(&self) -> meridian_types::Timestamp {
         meridian_types::Timestamp::ZERO
