@@ -6,6 +6,7 @@ export MERIDIAN_CACHE="${MERIDIAN_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/meridia
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$MERIDIAN_CACHE/target}"
 rocksdb_version=$(sed -n '/^name = "librocksdb-sys"/{n;s/version = "\(.*\)"/\1/p}' Cargo.lock)
 export ROCKSDB_GROUPS=10
+export RUSTC_WRAPPER="${RUSTC_WRAPPER:-$PWD/.ci/rustc.sh}"
 # Plain cargo only warns if it can't bundle the console (node/build.rs). Tests and packages must have it.
 export MERIDIAN_CONSOLE_REQUIRED=1
 # A login shell may open only 1024 files, and some tests hold more connections than that.
