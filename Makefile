@@ -10,8 +10,9 @@ SHELL := /bin/bash
 SEEDS ?= 100
 MINUTES ?= 20
 SEED ?=
-PART ?= large latency chaos chaos-large chaos-planted chaos-cores fuzz compose-test dist-test helm-test callgrind \
-    operator-test openstack-test vdisk-test vdisk-speed advisories full-size spark soak upgrade plain-cargo
+PART ?= large latency chaos chaos-scenarios chaos-large chaos-planted chaos-cores fuzz compose-test dist-test \
+    helm-test callgrind operator-test openstack-test vdisk-test vdisk-speed advisories full-size spark soak upgrade \
+    plain-cargo
 ARGS ?=
 DIR ?=
 OBJECTS ?= 1000000
@@ -185,6 +186,10 @@ chaos-long: install console ## like chaos, with an optimised build of its own, f
 	cargo build --locked --profile chaos --workspace --bin meridian-chaos
 	"$$CARGO_TARGET_DIR/chaos/meridian-chaos" $(if $(SEED),--seed $(SEED),--seeds $(SEEDS) --shrink-seconds 300) $(ARGS)
 
+chaos-scenarios: build ## run the long scenarios of the simulation, which `make test` leaves out
+	. .ci/env.sh
+	"$$CARGO_TARGET_DIR/debug/meridian-chaos" --scenarios --length=long --keep-going $(ARGS)
+
 chaos-large: build ## run the simulation with datacenters in which a node follows only its neighbours
 	. .ci/env.sh
 	"$$CARGO_TARGET_DIR/debug/meridian-chaos" --shape 2x11 --seeds 3
@@ -261,6 +266,7 @@ compose-test: build ## run and check the tour of compose/README.md in containers
 	bash compose/test.sh "$$CARGO_TARGET_DIR/debug/meridian"
 
 .PHONY: console docs soak vdisk-test vdisk-speed test-integrations slow-parts lint check-rust check-types upgrade schema plain-cargo
+.PHONY: chaos-scenarios
 .PHONY: help install build release dist-binary dev test test-slow large latency full-size advisories fuzz unit e2e \
     operator-test openstack-test \
     reference test-clients check callgrind bench bench-kernels chaos dist dist-image dist-test helm-test compose-image \

@@ -11,7 +11,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 
 use self::case::{Case, NO_REPORT};
 use crate::journal::{Report, Violation};
@@ -35,6 +35,9 @@ struct Arguments {
     /// Run each scenario with the bugs that it must catch. Only a run that does not fail is a violation
     #[arg(long, requires = "scenarios", conflicts_with_all = ["plant", "scenario"])]
     planted: bool,
+    /// Run only the scenarios of this length
+    #[arg(long, requires = "scenarios")]
+    length: Option<Length>,
     /// Run only this eighth of the scenarios, from 0 to 7
     #[arg(long, requires = "scenarios")]
     shard: Option<usize>,
@@ -59,6 +62,12 @@ struct Arguments {
     /// Run one case in this process and directory, and print its report as JSON
     #[arg(long, hide = true)]
     child: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+enum Length {
+    Short,
+    Long,
 }
 
 /// The program. It reads the arguments of the process.
@@ -126,7 +135,9 @@ fn variants(arguments: &Arguments) -> Vec<Case> {
         return vec![arguments.case.clone()];
     }
     let mut variants = Vec::new();
-    for (number, scenario) in scenarios::all().into_iter().enumerate() {
+    let mut chosen = scenarios::all();
+    chosen.retain(|scenario| arguments.length.is_none_or(|length| scenario.is_long() == (length == Length::Long)));
+    for (number, scenario) in chosen.into_iter().enumerate() {
         let case = Case { scenario: Some(scenario.name), ..arguments.case.clone() };
         match arguments.planted {
             _ if arguments.shard.is_some_and(|shard| shard != number % SHARDS) => {}

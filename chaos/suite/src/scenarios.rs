@@ -18,6 +18,7 @@ mod large;
 mod layouts;
 mod leases;
 mod links;
+mod long;
 mod metadata_copies;
 mod names;
 mod nodes;
@@ -53,6 +54,12 @@ pub struct Scenario {
     pub script: Script,
     /// The scenario fails with each of these bugs.
     pub catches: &'static [Planted],
+}
+
+impl Scenario {
+    pub fn is_long(&self) -> bool {
+        long::NAMES.contains(&self.name.as_str())
+    }
 }
 
 pub async fn run(cluster: &Cluster, script: Script) -> Result<()> {
@@ -129,6 +136,13 @@ fn shape(datacenters: u64, nodes: u64) -> Settings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_name_of_a_long_scenario_exists() {
+        let long: Vec<String> = all().into_iter().filter(Scenario::is_long).map(|scenario| scenario.name).collect();
+        let unknown: Vec<_> = long::NAMES.iter().filter(|name| !long.iter().any(|known| known == *name)).collect();
+        assert!(unknown.is_empty(), "{unknown:?}");
+    }
 
     #[test]
     fn every_planted_bug_is_documented_and_has_a_scenario_or_a_model() {

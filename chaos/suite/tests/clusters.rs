@@ -1,4 +1,4 @@
-//! The part of the chaos suite that `make test` runs: all scenarios, and a few seeds.
+//! The part of the chaos suite that `make test` runs: the short scenarios, and a few seeds.
 
 use std::process::Command;
 
@@ -16,7 +16,7 @@ macro_rules! shards {
     ($($name:ident: $shard:literal),*) => {$(
         #[test]
         fn $name() {
-            run(concat!("--scenarios --keep-going --shard=", $shard), 0);
+            run(concat!("--scenarios --length=short --keep-going --shard=", $shard), 0);
         }
     )*};
 }
