@@ -133,9 +133,11 @@ impl Case {
             (command.current_dir(&directory).stdout(File::create(&output)?).spawn()?, Instant::now());
         let shares = self.shape.map_or(1, |(datacenters, nodes)| datacenters.saturating_mul(nodes).div_ceil(25));
         let limit = RUN_TIME_MAX * shares.min(200) as u32;
-        let hangs = |pid| began.elapsed() > limit && began.elapsed() > limit + time_without_a_core(pid);
-        while child.try_wait()?.is_none() && !hangs(child.id()) {
+        // The kernel forgets the time of a thread that has ended, and the report is printed after that.
+        let mut waited = Duration::ZERO;
+        while child.try_wait()?.is_none() && began.elapsed() <= limit + waited {
             std::thread::sleep(Duration::from_millis(20));
+            waited = waited.max(time_without_a_core(child.id()));
         }
         child.kill()?;
         let ending = format!("the run has ended after {} s with {}", began.elapsed().as_secs(), child.wait()?);
