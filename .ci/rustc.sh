@@ -12,8 +12,10 @@ while [ $# -gt 0 ]; do
         shift
     fi
 done
-# In the dev profile, the code of a test program is not optimised. The libraries that it links still are.
-if [[ " ${arguments[*]} " = *" --test "* && " ${arguments[*]} " = *" opt-level=1 "* ]]; then
+# In the dev profile, the code of a test program is not optimised. The libraries that it links still are. The random
+# tests of the index would lose more time than their build saves.
+line=" ${arguments[*]} "
+if [[ $line = *" --test "* && $line = *" opt-level=1 "* && $line != *" --crate-name meridian_index "* ]]; then
     arguments+=(-C opt-level=0)
 fi
 exec "${arguments[@]}"
