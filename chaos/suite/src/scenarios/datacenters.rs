@@ -55,6 +55,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(rebuild_without_entries_of_a_snapshot, shape(2, 1), LostSnapshotServed),
         scenario!(removal_with_a_snapshot, shape(2, 1).code([0, 0, 0])),
         scenario!(growth_of_an_heir, shape(2, 1)),
+        scenario!(wait_covers_inherited_volumes, shape(2, 1)),
         scenario!(joining_five_distant_nodes, Settings { distance_ms: 100, ..shape(1, 5).code([0, 0, 0]) }),
         scenario!(joining_while_another_has_not_copied_the_catalog, shape(1, 1).auto()),
         scenario!(joining_with_too_few_nodes, shape(1, 2).code([0, 0, 1])),
@@ -600,6 +601,17 @@ async fn removal_of_an_heir(scene: Scene<'_>) -> Result<()> {
     scene.run(last, &format!("dc remove {heir}")).await?;
     scene.retire(&scene.at(heir)).await?;
     scene.expect_all(last, "before", SIZES).await
+}
+
+/// As soon as `replication wait` succeeds, a new datacenter has the objects of one that was forgotten before.
+async fn wait_covers_inherited_volumes(scene: Scene<'_>) -> Result<()> {
+    begin_with_objects(scene).await?;
+    scene.forget("dc-b", "dc-a").await?;
+    scene.eventually("C17", "", async || scene.command(None, "dc add dc-c --nodes 1").await).await?;
+    scene.adopt_new_nodes()?;
+    scene.run("dc-b", "replication wait --in dc-c").await?;
+    scene.kill("dc-b").await?;
+    scene.expect_all("dc-c", "before", SIZES).await.map(|()| scene.start("dc-b"))
 }
 
 /// The only node of dc-b has the last copy of all that dc-a has written. It gets a sibling, and is then removed.

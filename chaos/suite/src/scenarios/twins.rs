@@ -33,6 +33,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(twins_are_equal_after_power_cuts, auto(1)),
         scenario!(twins_become_segments_and_return, auto(1).with("limits", "coded_kib_min", 1)),
         scenario!(twins_of_inherited_mirrors, auto(2)),
+        scenario!(inherited_blobs_are_not_given_up_unasked, auto(2)),
         scenario!(named_code_has_no_twins, shape(1, 1)),
         scenario!(lone_heir_that_had_a_sibling_loses_a_disk, shape(3, 1).auto()),
     ]
@@ -275,6 +276,23 @@ async fn twins_of_inherited_mirrors(scene: Scene<'_>) -> Result<()> {
     let removal = scene.json("dc-b", &format!("disk remove {} {last} --lost", node.machine.name)).await;
     ensure!(mentions(&removal, "--force"), "{removal}");
     DataDisks(&scene, &node).plug_in(&last).await
+}
+
+/// No row refers to a blob, and one disk has no twins.
+async fn inherited_blobs_are_not_given_up_unasked(scene: Scene<'_>) -> Result<()> {
+    let only = begin(scene, "dc-b", 1).await?.remove(0);
+    let blob = scene.put_blobs("dc-a", 1).await?.remove(0);
+    let volume = blob.split(['/', ',']).nth(1).unwrap_or_default();
+    scene.settle().await?;
+    scene.forget("dc-b", "dc-a").await?;
+    pass(40).await;
+    let node = scene.node("dc-b");
+    DataDisks(&scene, &node).unplug(&only).await?;
+    DataDisks(&scene, &node).add().await?;
+    pass(60).await;
+    let removal = scene.json("dc-b", &format!("disk remove {} {only} --lost", node.machine.name)).await;
+    ensure!(mentions(&removal, "--force") && mentions(&removal, &format!("such as {volume}")), "{removal}");
+    DataDisks(&scene, &node).plug_in(&only).await
 }
 
 async fn named_code_has_no_twins(scene: Scene<'_>) -> Result<()> {

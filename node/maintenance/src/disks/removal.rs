@@ -69,8 +69,8 @@ impl Disks {
         Ok(losses)
     }
 
-    /// A single node does not record its mirrors, so only the rows tell whether one is missing. Blobs have no rows, and
-    /// under a named code their mirrors have no twins.
+    /// A single node records its mirrors only after their datacenter has gone. If the disk failed before that, only the
+    /// rows tell whether one is missing. Blobs have no rows, and under a named code their mirrors have no twins.
     async fn may_have_inherited_bytes(&self) -> Result<bool, String> {
         if self.peers.adopted().is_empty() {
             return Ok(false);

@@ -100,6 +100,7 @@ impl Worker for MirrorRenewal {
             let forgotten = self.peers.adopted().all();
             for forgotten in &forgotten {
                 missing += self.adopt_further(forgotten, &mut load).await;
+                self.record_inherited(forgotten.id()).await?;
             }
             self.peers.departures().set_inherited_missing(missing);
             self.adopted = (missing == 0 && !forgotten.is_empty()).then(|| (Instant::now(), sources));
@@ -186,19 +187,34 @@ impl MirrorRenewal {
         Some(reply.ok()?.mirrors.into_iter().map(|copy| (copy.volume, copy)).collect())
     }
 
+    /// A single node records no mirrors, because their origin lists them. Nothing lists those of a forgotten one, so
+    /// their loss with a disk would go unnoticed.
+    async fn record_inherited(&self, forgotten: DatacenterId) -> Result<(), WorkError> {
+        if !self.peers.siblings().is_empty() {
+            return Ok(());
+        }
+        let mirroring = self.local.control.mirroring();
+        let is_due = |volume: &VolumeId| {
+            mirroring.mirror_node(*volume).is_none()
+                && self.local.volumes.state(*volume).is_some_and(|file| file.needles > 0 && !file.space.is_stub)
+        };
+        let held = self.peers.mirrors_held(forgotten).into_iter().map(|(volume, _)| volume);
+        let volumes: Vec<VolumeId> = held.filter(is_due).collect();
+        if !volumes.is_empty() {
+            mirroring.assign_mirrors(&volumes).await?;
+        }
+        Ok(())
+    }
+
     /// Begins to mirror those volumes of a forgotten datacenter that `Survivors::further_mirrors` assigns to this one.
     /// Returns the bytes that are missing here.
     async fn adopt_further(&self, forgotten: &Source, load: &mut Load) -> u64 {
-        let ((survivors, _), own) = (self.peers.survivors_of(forgotten.id()).await, self.local.own());
-        let (classes, leaving) = (self.local.meta.classes().unwrap_or_default(), self.peers.leaving_datacenters());
-        let copies = |code| self.local.control.mirroring().inherited_copies(code);
-        let mut volumes = survivors.further_mirrors(own, &leaving, &|code, id| classes.allows(code, id), &copies);
-        let lengths = survivors.volume_lengths();
-        let here = survivors.0.get(&own).into_iter().flatten().flat_map(|remains| &remains.mirrors);
-        let begun: Vec<u64> = here.map(|(volume, length)| lengths[volume] - length).filter(|left| *left > 0).collect();
-        begun.iter().for_each(|left| load.add(*left, true));
-        let missing = volumes.iter().map(|volume| lengths[volume]).chain(begun).sum();
-        volumes.retain(|volume| load.admit(lengths[volume]));
+        let (survivors, _) = self.peers.survivors_of(forgotten.id()).await;
+        let owed = self.peers.owed_inheritance(&survivors, self.local.own());
+        owed.begun.iter().for_each(|left| load.add(*left, true));
+        let missing = owed.bytes();
+        let volumes: Vec<VolumeId> =
+            owed.further.into_iter().filter(|(_, length)| load.admit(*length)).map(|(volume, _)| volume).collect();
         if volumes.is_empty() {
             return missing;
         }

@@ -134,8 +134,8 @@ impl Peers {
         all.filter(|id| self.local.state_of(*id) == DatacenterState::Leaving).collect()
     }
 
-    /// Whether this node has to mirror a volume of a forgotten datacenter. A single node records no new assignments,
-    /// but keeps those from when it had siblings.
+    /// Whether this node has to mirror a volume of a forgotten datacenter. A single node records the assignment
+    /// only when it has bytes of the volume.
     pub(crate) fn is_adopted_here(&self, volume: VolumeId) -> bool {
         self.local.control.mirroring().mirror_node(volume) == Some(self.local.node())
             || (self.siblings.is_empty() && self.departures.given.lock().contains(&volume))

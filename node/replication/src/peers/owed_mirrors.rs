@@ -1,11 +1,13 @@
-//! The mirrors of this datacenter's volumes that other datacenters should have, and that are not whole yet. No
-//! watermark waits for them (`filling-mirrors-count-for-nothing`), so a wait for bytes needs these as well.
+//! The mirrors that datacenters should have, and that are not whole yet: of the volumes of this datacenter, and of
+//! those of forgotten ones. No watermark waits for them (`filling-mirrors-count-for-nothing`), so a wait for bytes
+//! needs these as well.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_control::{MirrorPlan, VolumeRecord, VolumeState};
 use meridian_index::DatacenterState;
-use meridian_types::{DatacenterId, NodeId};
+use meridian_replicator::Survivors;
+use meridian_types::{DatacenterId, NodeId, VolumeId};
 use meridian_wire::replication::DatacenterBytes;
 
 use crate::peers::Peers;
@@ -22,7 +24,33 @@ impl Newcomers {
     }
 }
 
+/// What a datacenter has yet to fetch of the volumes of a forgotten one.
+pub(crate) struct OwedInheritance {
+    /// The volumes that it should begin to mirror, with their lengths, those with the fewest mirrors first.
+    pub further: Vec<(VolumeId, u64)>,
+    /// The bytes that are left in each mirror that it has begun.
+    pub begun: Vec<u64>,
+}
+
+impl OwedInheritance {
+    pub fn bytes(&self) -> u64 {
+        self.further.iter().map(|(_, length)| length).chain(&self.begun).sum()
+    }
+}
+
 impl Peers {
+    pub(crate) fn owed_inheritance(&self, survivors: &Survivors, heir: DatacenterId) -> OwedInheritance {
+        let (classes, leaving) = (self.local.meta.classes().unwrap_or_default(), self.leaving_datacenters());
+        let copies = |code| self.local.control.mirroring().inherited_copies(code);
+        let further = survivors.further_mirrors(heir, &leaving, &|code, id| classes.allows(code, id), &copies);
+        let lengths = survivors.volume_lengths();
+        let held = survivors.0.get(&heir).into_iter().flatten().flat_map(|remains| &remains.mirrors);
+        OwedInheritance {
+            further: further.into_iter().map(|volume| (volume, lengths[&volume])).collect(),
+            begun: held.map(|(volume, length)| lengths[volume] - length).filter(|left| *left > 0).collect(),
+        }
+    }
+
     pub(crate) fn newcomers(&self) -> Newcomers {
         let mut unplanned = self.local.control.mirroring().unplanned_datacenters();
         unplanned.retain(|id| matches!(self.local.state_of(*id), DatacenterState::Joining | DatacenterState::Member));

@@ -99,6 +99,10 @@ impl Waits {
             let owed = origins.iter().map(|(id, name)| self.wait_for_owed_mirrors((*id, name), &destinations, until));
             failures = join_all(owed).await.into_iter().flatten().collect();
         }
+        let is_of_all = request.from.is_empty() && request.until == "now";
+        if failures.is_empty() && is_of_all && origins.len() > 1 {
+            failures = self.wait_for_inheritance(&destinations, until).await;
+        }
         Ok(WaitReport {
             met: failures.is_empty(),
             waited_ms: started.elapsed().as_millis() as u64,

@@ -1,5 +1,5 @@
 //! The part of `replication wait` for the bytes that no watermark covers: those of volumes that get a further mirror,
-//! after a datacenter has joined or a replica code was raised.
+//! after a datacenter has joined or was forgotten, or a replica code was raised.
 
 use std::time::Duration;
 
@@ -31,15 +31,41 @@ impl Waits {
             let owed = self.owed_by(origin).await;
             let failure = |(id, to): &&(DatacenterId, String)| {
                 let reason = match &owed {
-                    Ok(owed) => {
-                        let bytes = short_bytes(owed.iter().find(|it| it.datacenter == u32::from(id.get()))?.bytes);
-                        format!("{bytes} of older data are left to copy; see `meridian dc list`")
-                    }
+                    Ok(owed) => left_to_copy(owed.iter().find(|it| it.datacenter == u32::from(id.get()))?.bytes),
                     Err(reason) => reason.clone(),
                 };
                 Some(WaitFailure { from: from.to_owned(), to: to.clone(), reason })
             };
             let failures: Vec<WaitFailure> = others.iter().filter_map(failure).collect();
+            if failures.is_empty() || Instant::now() >= until {
+                return failures;
+            }
+            tokio::time::sleep_until(until.min(Instant::now() + POLL_PAUSE)).await;
+        }
+    }
+
+    /// Waits until `destinations` have their share of the volumes of forgotten datacenters, which have no origin.
+    pub(super) async fn wait_for_inheritance(
+        &self,
+        destinations: &[(DatacenterId, String)],
+        until: Instant,
+    ) -> Vec<WaitFailure> {
+        loop {
+            let mut failures = Vec::new();
+            for forgotten in self.peers.adopted().all() {
+                let (mut survivors, silent) = self.peers.survivors_of(forgotten.id()).await;
+                // A destination that has every known volume does not depend on the others.
+                survivors.0.retain(|_, remains| remains.is_some());
+                for (id, to) in destinations {
+                    let bytes = self.peers.owed_inheritance(&survivors, *id).bytes();
+                    let reason = match silent.get(id) {
+                        Some(reason) => format!("it has not listed its copies: {reason}"),
+                        None if bytes == 0 => continue,
+                        None => left_to_copy(bytes),
+                    };
+                    failures.push(WaitFailure { from: forgotten.peer.name.to_string(), to: to.clone(), reason });
+                }
+            }
             if failures.is_empty() || Instant::now() >= until {
                 return failures;
             }
@@ -62,4 +88,8 @@ impl Waits {
             Err(status) => Err(reason_of(&status)),
         }
     }
+}
+
+fn left_to_copy(bytes: u64) -> String {
+    format!("{} of older data are left to copy; see `meridian dc list`", short_bytes(bytes))
 }
