@@ -574,6 +574,28 @@ def test_a_file_that_is_not_stored_yet_exists_in_its_mount(cluster, disk, s3, bu
         s3.delete_bucket_policy(Bucket=bucket)
 
 
+def test_a_program_learns_that_its_lock_is_lost(cluster, bucket, disk, tmp_path):
+    """The mount is paused for longer than its lease, like a laptop whose lid is closed."""
+    (disk / "shared").write_bytes(b"first")
+    mount = Mount(cluster, bucket, tmp_path / "paused", "--datacenter", "dc-a")
+    with mount as paused:
+        handle = os.open(paused / "shared", os.O_RDWR)
+        fcntl.lockf(handle, fcntl.LOCK_EX)
+        os.pwrite(handle, b"stale", 0)
+        mount.process.send_signal(signal.SIGSTOP)
+        with open(disk / "shared", "r+b", buffering=0) as other:
+            try:
+                fcntl.lockf(other, fcntl.LOCK_EX)
+            finally:
+                mount.process.send_signal(signal.SIGCONT)
+            for step in [lambda: os.fsync(handle), lambda: os.pwrite(handle, b"x", 0), lambda: os.close(handle)]:
+                with pytest.raises(OSError) as failure:
+                    step()
+                assert failure.value.errno == errno.EIO
+            other.write(b"newer")
+        assert (paused / "shared").read_bytes() == b"newer"
+
+
 def test_whatever_is_removed_keeps_its_attributes_while_it_is_open(disk):
     makers = {"folder": os.mkdir, "pipe": os.mkfifo, "file": Path.touch, "link": lambda path: os.symlink("a", path)}
     handles = {}

@@ -508,6 +508,11 @@ impl FileContent {
         Ok(HeldFile { config: &self.config, state, is_current })
     }
 
+    /// Discards uncommitted writes, and makes every later read, write and commit fail with `error`.
+    pub async fn fail(&self, error: FileError) {
+        self.give_up(&mut *self.state.lock().await, error).await;
+    }
+
     /// Discards uncommitted writes and releases their memory.
     pub async fn discard(&self) {
         let mut state = self.state.lock().await;

@@ -45,7 +45,7 @@ pub use client::{Client, LOCAL_CONDITIONS, ObjectHead, Transport};
 pub use content::{ContentConfig, FileContent, HeldFile};
 pub use error::FileError;
 pub use extents::Extents;
-pub use lock_file::Locks;
+pub use lock_file::{Lease, Locks};
 pub use lock_table::{HeldLock, LockKind, LockOwner, LockRange, LockTable};
 pub use media::{kept_header, media_type};
 pub use permissions::{Caller, EXECUTE, NewAttributes, READ, WRITE};

@@ -6,11 +6,12 @@
 //!
 //! Invariants: a lock is reported as acquired only after it was written to the store; a lock expires after `LEASE_MS`,
 //! and this mount renews its locks three times within that period; for each file, this mount makes only one change to
-//! the locks at a time.
+//! the locks at a time; a `Lease` ends before another mount can get one of its locks.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,6 +33,23 @@ const RENEW_EVERY: Duration = Duration::from_millis(LEASE_MS / 3);
 const RENEWALS_MAX: usize = 32;
 /// The number of mutexes in `Inner::turns`. Files whose keys hash to the same mutex wait for each other.
 const TURNS: usize = 64;
+/// Two mounts may differ by so much in their idea of the store's time.
+const CLOCK_ERROR_MS: u64 = 2_000;
+
+/// When the locks of this mount in one file expire, by the store's clock. It is 0 if they were lost, and the greatest
+/// number if they were released in time.
+#[derive(Debug, Clone, Default)]
+pub struct Lease(Arc<AtomicU64>);
+
+impl Lease {
+    fn until_unix_ms(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    fn set(&self, until_unix_ms: u64) {
+        self.0.store(until_unix_ms, Ordering::Relaxed);
+    }
+}
 
 /// The locks of one mount. Clones share them.
 #[derive(Clone)]
@@ -43,7 +61,7 @@ struct Inner {
     /// A random id of this mount. It is stored in each lock that this mount holds.
     mount: String,
     /// Files in which this mount has locks.
-    files: Mutex<BTreeSet<String>>,
+    files: Mutex<BTreeMap<String, Lease>>,
     /// Held while the locks of a file are changed. Without this mutex, two concurrent changes could be written to the
     /// store in one order and recorded in `files` in the opposite order.
     turns: [tokio::sync::Mutex<()>; TURNS],
@@ -72,6 +90,16 @@ impl Locks {
         Ok(table.conflict(&self.owner(owner), range, kind, self.now_unix_ms()).cloned())
     }
 
+    /// Whether another mount may have got one of the locks of a lease.
+    pub fn is_lost(&self, lease: &Lease) -> bool {
+        self.now_unix_ms() + CLOCK_ERROR_MS >= lease.until_unix_ms()
+    }
+
+    /// The lease of a file in which this mount has locks.
+    pub fn lease(&self, key: &str) -> Option<Lease> {
+        self.0.files.lock().get(key).cloned()
+    }
+
     /// Acquires a lock.
     ///
     /// # Errors
@@ -96,7 +124,7 @@ impl Locks {
     /// # Errors
     /// The errors of S3 requests. The lock then expires.
     pub async fn unlock(&self, key: &str, owner: u64, range: LockRange) -> Result<(), FileError> {
-        if !self.0.files.lock().contains(key) {
+        if self.lease(key).is_none() {
             return Ok(());
         }
         self.change(key, |table, now_unix_ms| {
@@ -133,17 +161,26 @@ impl Locks {
     /// # Errors
     /// The errors of S3 requests. The locks then expire.
     pub async fn rename(&self, from: &str, to: &str) -> Result<(), FileError> {
-        if !self.0.files.lock().contains(from) {
+        if self.lease(from).is_none() {
             return Ok(());
         }
+        // If the move fails, nothing renews the lease.
+        let turn = self.turn(from).await;
+        let Some(lease) = self.0.files.lock().remove(from) else { return Ok(()) };
+        drop(turn);
         let own = self.read(from).await?.0.of(&self.0.mount);
         self.change(to, |table, now_unix_ms| {
             for held in &own {
-                table.lock(held.clone(), now_unix_ms);
+                if !table.lock(held.clone(), now_unix_ms) {
+                    lease.set(0);
+                }
             }
             Ok(())
         })
         .await?;
+        if let Some(moved) = self.0.files.lock().get_mut(to).filter(|_| lease.until_unix_ms() > 0) {
+            std::mem::replace(moved, lease).set(u64::MAX);
+        }
         self.change(from, |table, _| {
             table.unlock_all(&self.0.mount);
             Ok(())
@@ -155,7 +192,7 @@ impl Locks {
     pub async fn renew(&self) {
         loop {
             tokio::time::sleep(RENEW_EVERY).await;
-            let files: Vec<String> = self.0.files.lock().iter().cloned().collect();
+            let files: Vec<String> = self.0.files.lock().keys().cloned().collect();
             let renewals = files.into_iter().map(|key| async move {
                 let renewed = self.change(&key, |table, now_unix_ms| {
                     table.renew(&self.0.mount, now_unix_ms);
@@ -179,9 +216,12 @@ impl Locks {
     ) -> Result<(), FileError> {
         let _turn = self.turn(key).await;
         let (client, name) = (&self.0.client, lock_key(key));
-        for _ in 0..ATTEMPTS_MAX {
+        for attempt in 0..ATTEMPTS_MAX {
             let (mut table, etag) = self.read(key).await?;
+            // An attempt that seems to have failed may have released the locks.
+            self.end_if_lost(key, attempt == 0 && !table.has(&self.0.mount));
             let before = table.clone();
+            table.remove_expired(self.now_unix_ms());
             change(&mut table, self.now_unix_ms())?;
             let condition = match &etag {
                 Some(etag) => ("if-match", format!("\"{etag}\"")),
@@ -196,11 +236,10 @@ impl Locks {
             match written {
                 Ok(_) => {
                     let mut files = self.0.files.lock();
-                    if table.has(&self.0.mount) {
-                        files.insert(key.to_owned())
-                    } else {
-                        files.remove(key)
-                    };
+                    match table.of(&self.0.mount).iter().map(|held| held.until_unix_ms).min() {
+                        Some(until_unix_ms) => files.entry(key.to_owned()).or_default().set(until_unix_ms),
+                        None => files.remove(key).iter().for_each(|lease| lease.set(u64::MAX)),
+                    }
                     return Ok(());
                 }
                 Err(FileError::Changed | FileError::NotFound) => {}
@@ -209,6 +248,15 @@ impl Locks {
             tokio::time::sleep(Duration::from_millis(entropy::below(20))).await;
         }
         Err(FileError::Failed("too many mounts change the locks of this file".to_owned()))
+    }
+
+    /// Ends the lease of a file if it has expired, or if its locks `are_missing` in the store.
+    fn end_if_lost(&self, key: &str, are_missing: bool) {
+        if let Some(lease) = self.lease(key).filter(|lease| are_missing || lease.until_unix_ms() <= self.now_unix_ms())
+        {
+            lease.set(0);
+            self.0.files.lock().remove(key);
+        }
     }
 
     async fn turn(&self, key: &str) -> tokio::sync::MutexGuard<'_, ()> {

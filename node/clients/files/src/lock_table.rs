@@ -101,6 +101,10 @@ impl LockTable {
         own.for_each(|held| held.until_unix_ms = now_unix_ms + LEASE_MS);
     }
 
+    pub fn remove_expired(&mut self, now_unix_ms: u64) {
+        self.held.retain(|held| held.until_unix_ms > now_unix_ms);
+    }
+
     /// The locks of a mount.
     pub fn of(&self, mount: &str) -> Vec<HeldLock> {
         self.held.iter().filter(|held| held.owner.mount == mount).cloned().collect()

@@ -19,8 +19,8 @@ use futures::future::join_all;
 use hex::encode;
 use meridian_env::entropy;
 use meridian_files::{
-    ContentConfig, Entry, FileAttributes, FileContent, FileError, FileKind, FileTree, Found, HeldFile, HeldLock,
-    LockKind, LockRange, Locks, NewAttributes, Owner, SETGID, path_below,
+    ContentConfig, Entry, FileAttributes, FileContent, FileError, FileKind, FileTree, Found, HeldFile, Lease,
+    LockRange, Locks, NewAttributes, Owner, SETGID, path_below,
 };
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -29,6 +29,7 @@ use crate::inodes::{Inodes, ROOT, stable_number};
 use crate::renames::{Renames, is_within};
 
 mod creating;
+mod locking;
 mod opening;
 
 pub use creating::Creation;
@@ -53,6 +54,8 @@ struct OpenFile {
     has_offsets: bool,
     /// Set once a program has locked the file. Such programs expect to see the writes of other holders.
     is_locked: bool,
+    /// Of its last lock.
+    lease: Option<Lease>,
     /// Whether the last `close` has returned an error to its program.
     has_failed_close: bool,
     /// The reserved key, once the file is deleted.
@@ -228,6 +231,7 @@ impl Mounted {
     /// Changes size and attributes. If the file has uncommitted writes, the new attributes are stored later, when those
     /// writes are committed.
     pub async fn change(&self, number: u64, size: Option<u64>, new: NewAttributes) -> Result<Node, FileError> {
+        self.notice_lost_locks(number).await;
         self.change_version(number, size, new).await.inspect_err(|error| self.note_failure(number, error))
     }
 
@@ -345,12 +349,14 @@ impl Mounted {
     }
 
     pub async fn read(&self, number: u64, offset: u64, length: u32) -> Result<Bytes, FileError> {
+        self.notice_lost_locks(number).await;
         self.opened(number).ok_or(FileError::NotFound)?.read(offset, length.into()).await
     }
 
     /// Writes to an open file. With `is_append`, the data is written at the end of the file and not at `offset`,
     /// because the size that the kernel has cached may be outdated.
     pub async fn write(&self, number: u64, offset: u64, data: &[u8], is_append: bool) -> Result<(), FileError> {
+        self.notice_lost_locks(number).await;
         let content = self.opened(number).ok_or(FileError::NotFound)?;
         if is_append {
             content.append(data).await?
@@ -361,44 +367,9 @@ impl Mounted {
         Ok(())
     }
 
-    /// Returns a lock of another process that conflicts with the requested lock, if there is one.
-    pub async fn test_lock(
-        &self,
-        number: u64,
-        owner: u64,
-        range: LockRange,
-        kind: LockKind,
-    ) -> Result<Option<HeldLock>, FileError> {
-        self.locks.test(&self.key(number)?, owner, range, kind).await
-    }
-
-    /// Acquires a lock, or releases it if `kind` is `None`. `owner` is the lock owner and its process id. As on NFS,
-    /// the next holder of the lock sees what the previous holder has written, even in another mount.
-    pub async fn set_lock(
-        &self,
-        number: u64,
-        owner: (u64, u32),
-        range: LockRange,
-        kind: Option<LockKind>,
-    ) -> Result<(), FileError> {
-        let key = self.key(number)?;
-        let committed = self.commit(number).await;
-        let Some(kind) = kind else { return self.locks.unlock(&key, owner.0, range).await.and(committed) };
-        committed?;
-        self.locks.lock(&key, owner, range, kind).await?;
-        let Some(content) = self.opened(number) else { return Ok(()) };
-        if let Some(file) = self.open.lock().get_mut(&number) {
-            file.is_locked = true;
-        }
-        match self.refresh(number, &content, true).await {
-            // Another mount has deleted the file. The lock is still granted.
-            Err(FileError::NotFound) => Ok(()),
-            refreshed => refreshed,
-        }
-    }
-
     /// Makes a file durable. Does nothing for a deleted file, because its content is discarded when it is closed.
     pub async fn commit(&self, number: u64) -> Result<(), FileError> {
+        self.notice_lost_locks(number).await;
         let content =
             self.open.lock().get(&number).filter(|file| file.deleted.is_none()).map(|f| Arc::clone(&f.content));
         let Some(content) = content else { return Ok(()) };

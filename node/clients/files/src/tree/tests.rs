@@ -156,3 +156,26 @@ async fn locks_are_shared_between_mounts() {
     other.lock("new", (1, 200), range, kind).await.unwrap();
     assert!(one.test("new", 1, range, kind).await.unwrap().is_some());
 }
+
+#[tokio::test]
+async fn a_lease_is_lost_with_its_locks_and_follows_a_rename() {
+    use crate::lock_file::Locks;
+    use crate::lock_table::{LockKind, LockRange};
+    let store = Arc::new(Store::default());
+    let (locks, range) = (Locks::new(store.client(), Arc::from("b")), LockRange { start: 0, end: 9 });
+    let lock = async |key, owner| {
+        locks.lock(key, (owner, 100), range, LockKind::Shared).await.unwrap();
+        locks.lease(key).unwrap()
+    };
+    let released = lock("k", 1).await;
+    locks.unlock("k", 1, range).await.unwrap();
+    let moved = lock("k", 1).await;
+    locks.rename("k", "new").await.unwrap();
+    assert!(!locks.is_lost(&released) && !locks.is_lost(&moved));
+    // A mount of another datacenter can replace the objects.
+    for key in store.keys() {
+        store.client().delete("b", &key).await.unwrap();
+    }
+    let later = lock("new", 2).await;
+    assert_eq!([released, moved, later].map(|lease| locks.is_lost(&lease)), [false, true, false]);
+}

@@ -31,6 +31,7 @@ impl Mounted {
     /// outdated. With that size, the kernel would truncate reads and append at the wrong offset. The error makes the
     /// kernel look the file up and open it again.
     pub async fn open(&self, number: u64, access: Access) -> Result<u64, FileError> {
+        self.notice_lost_locks(number).await;
         if self.inodes.lock().is_superseded(number) {
             return Err(FileError::Changed);
         }
@@ -102,6 +103,7 @@ impl Mounted {
                     handles: 1,
                     has_offsets: false,
                     is_locked: false,
+                    lease: None,
                     has_failed_close: false,
                     deleted: None,
                     pending: None,
