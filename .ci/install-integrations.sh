@@ -30,7 +30,8 @@ install_from_conda() { # FOLDER PACKAGE
 }
 # Debian lacks these, or its package would start a service.
 # Its `mc` is Midnight Commander, so the tests look into $stores first.
-for pair in terraform vault minio:minio-server mc:minio-client weed:seaweedfs garage mdbook caddy traefik; do
+for pair in terraform tofu:opentofu vault minio:minio-server mc:minio-client weed:seaweedfs garage mdbook \
+    caddy traefik; do
     name=${pair%:*}
     [ -x "$stores/$name/bin/$name" ] || { [ "$name" != mc ] && command -v "$name" >/dev/null; } ||
         install_from_conda "$name" "${pair#*:}"

@@ -1,14 +1,40 @@
 """One datacenter decides the conditional writes of a bucket (docs/design/conditions.md)."""
 
 import json
+import os
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 import requests
 from botocore.exceptions import ClientError
 from conftest import headers, refused
 from nodes import Nodes
+from test_tools import tool
 
 CLAIM = {"Bucket": "tables", "IfNoneMatch": "*"}
+# Each run is alone in the folder `held` for a second, or leaves the file `twice`.
+CONFIGURATION = """
+terraform {
+  backend "s3" {
+    bucket                      = "tables"
+    key                         = "state"
+    region                      = "us-east-1"
+    endpoints                   = { s3 = "ENDPOINT" }
+    use_lockfile                = true
+    use_path_style              = true
+    skip_credentials_validation = true
+    skip_metadata_api_check     = true
+    skip_requesting_account_id  = true
+  }
+}
+resource "terraform_data" "run" {
+  triggers_replace = uuid()
+  provisioner "local-exec" {
+    command = "cd ..; mkdir held || touch twice; echo ran >> runs; sleep 1; rm -rf held"
+  }
+}
+"""
 
 
 def test_writers_of_two_datacenters_never_both_win(tmp_path):
@@ -56,3 +82,31 @@ def test_files_are_saved_without_the_decider(tmp_path):
         assert dav("PUT", "draft", data="two", headers={"If-None-Match": "*"}) == 412
         assert dav("MOVE", "draft", headers={"Destination": "/dav/tables/report", "Overwrite": "F"}) == 201
         assert far.get_object(Bucket="tables", Key="report")["Body"].read() == b"one"
+
+
+@pytest.mark.integration
+def test_the_lock_of_opentofu_is_never_held_twice(tmp_path):
+    program, rounds = tool("tofu"), 5
+    (tmp_path / "nodes").mkdir()
+    with Nodes(tmp_path / "nodes", "--datacenters", 2) as nodes:
+        nodes.start()
+        nodes.client().create_bucket(Bucket="tables")
+        nodes.settle()
+        env = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "CHECKPOINT_DISABLE": "1"}
+        env |= {"AWS_ACCESS_KEY_ID": nodes.keys[0], "AWS_SECRET_ACCESS_KEY": nodes.keys[1]}
+        env["AWS_EC2_METADATA_DISABLED"] = "true"
+
+        def tofu(node, line):
+            words = [program, f"-chdir={tmp_path / node}", *line.split(), "-no-color", "-lock-timeout=60s"]
+            done = subprocess.run(words, env=env, capture_output=True, text=True, timeout=120)
+            assert done.returncode == 0, done.stdout + done.stderr
+
+        sites = ["dc-a-1", "dc-b-1"]
+        for node in sites:
+            (tmp_path / node).mkdir()
+            (tmp_path / node / "main.tf").write_text(CONFIGURATION.replace("ENDPOINT", nodes.nodes[node]["s3"]))
+            tofu(node, "init")
+        with ThreadPoolExecutor(2) as pool:
+            for _ in range(rounds):
+                list(pool.map(tofu, sites, 2 * ["apply -auto-approve"]))
+        assert (tmp_path / "runs").read_text().count("ran") == 2 * rounds and not (tmp_path / "twice").exists()
