@@ -205,6 +205,7 @@ def test_nothing_is_lost_and_nothing_grows(tmp_path):
         assert all(process.poll() is None for process in nodes.processes.values())
         nodes.settle()
         nodes.cli("backup", "wait", "saved")
+        nodes.cli("replication", "conflicts", "--review")
         with contextlib.suppress(AssertionError):
             eventually(lambda: '"checks": []' in nodes.cli("status", "--json", codes=(0, 1, 2)), 300)
         nodes.cli("status")  # fails with the checks that are left

@@ -31,3 +31,6 @@ def test_the_late_writes_of_the_old_home_are_listed_when_it_returns(tmp_path):
         (conflict,) = json.loads(nodes.cli("replication", "conflicts", "--json"))
         assert (conflict["key"], conflict["lost"], conflict["loser"]["datacenter"]) == ("late", "late write", "dc-a")
         assert new.get_object(Bucket="locks", Key="late")["Body"].read() == b"late"
+        eventually(lambda: "1 in locks" in nodes.cli("status", codes=(0, 1)))
+        assert "late write" in nodes.cli("replication", "conflicts", "--review")
+        eventually(lambda: "conflicts-unreviewed" not in nodes.cli("status", codes=(0, 1)))

@@ -494,9 +494,10 @@ impl Cluster {
             .map_err(|output| format!("`{line}` at {}: {output}", node.map_or("any node", |node| &node.machine.name)))
     }
 
-    /// Whether `status` exits with 0 at `node`.
+    /// Whether `status` exits with 0 at `node`, or would after a review of the conflicts.
     pub async fn is_green(&self, node: &Node) -> bool {
-        matches!(timeout(STATUS_TIME_MAX, self.command(Some(node), "status")).await, Ok(Ok(_)))
+        let status = timeout(STATUS_TIME_MAX, self.command(Some(node), "status")).await;
+        status.is_ok_and(|status| status.err().is_none_or(|text| crate::protection::shows_only(&text, |_| false)))
     }
 
     /// What a command prints with `--json`, whatever its exit code. If that is no JSON, it is returned as a string.
@@ -620,11 +621,7 @@ impl Cluster {
                 || (line.contains("warning mirrors-missing") && self.may_be_weakened());
             line.starts_with("warning conversion-held") || (is_short && self.is_short_of_datacenters())
         };
-        status.or_else(|text| {
-            let shown: Vec<_> =
-                text.lines().filter(|it| it.starts_with("warning ") || it.starts_with("error ")).collect();
-            if !shown.is_empty() && shown.into_iter().all(is_expected) { Ok(text) } else { Err(text) }
-        })
+        status.or_else(|text| if crate::protection::shows_only(&text, is_expected) { Ok(text) } else { Err(text) })
     }
 
     /// Adds a disk to a node that has only one left, because another was drained after an error of a write.

@@ -23,6 +23,9 @@ const REPAIR_TIME: Duration = Duration::from_secs(60);
 /// How long a node is down in a short restart.
 const RESTART_TIME: Duration = Duration::from_secs(3);
 
+/// The check that clients raise by racing. It says nothing about protection, and has its own checker.
+pub const UNREVIEWED: &str = "conflicts-unreviewed";
+
 /// The ids and subjects of the checks that a node shows.
 pub async fn checks_at(cluster: &Cluster, node: &Node) -> Vec<(String, String)> {
     let status = cluster.command_json(node, "status").await;
@@ -31,6 +34,12 @@ pub async fn checks_at(cluster: &Cluster, node: &Node) -> Vec<(String, String)> 
         Some(checks) => checks.iter().map(|check| (text(check, "id"), text(check, "subject"))).collect(),
         None => vec![("no status".to_owned(), status.to_string())],
     }
+}
+
+/// Whether the output of `status` has checks, and each is `UNREVIEWED` or a line that `is_expected` accepts.
+pub fn shows_only(status: &str, is_expected: impl Fn(&str) -> bool) -> bool {
+    let mut shown = status.lines().filter(|it| it.starts_with("warning ") || it.starts_with("error ")).peekable();
+    shown.peek().is_some() && shown.all(|line| line.split(' ').nth(1) == Some(UNREVIEWED) || is_expected(line))
 }
 
 /// The names of the files on each disk of a node that end with `ending`.
@@ -123,7 +132,7 @@ pub async fn restart_calmly(cluster: &Cluster) -> Result<()> {
                 break;
             }
             let mut shown = checks_at(cluster, other).await;
-            shown.retain(|(_, subject)| subject != name && *subject != node.datacenter.name);
+            shown.retain(|(id, subject)| id != UNREVIEWED && subject != name && *subject != node.datacenter.name);
             check!(cluster, "C27", name, shown.is_empty(), "{} shows {shown:?}", other.machine.name);
             sleep(Duration::from_millis(500)).await;
         }
@@ -132,7 +141,7 @@ pub async fn restart_calmly(cluster: &Cluster) -> Result<()> {
         // As an operator does, wait until every node knows that it is back.
         let attempt = async || {
             for other in cluster.nodes() {
-                if let Some(shown) = checks_at(cluster, &other).await.first() {
+                if let Some(shown) = checks_at(cluster, &other).await.iter().find(|(id, _)| id != UNREVIEWED) {
                     return Err(format!("{} still shows {shown:?}", other.machine.name));
                 }
             }

@@ -6,6 +6,7 @@ mod backups;
 mod classes;
 mod clocks;
 mod codes;
+mod conflicts;
 mod datacenters;
 mod deciders;
 mod disks;
@@ -86,6 +87,7 @@ pub fn all() -> Vec<Scenario> {
         backups::all,
         classes::all,
         codes::all,
+        conflicts::all,
         deciders::all,
         drives::all,
         founding::all,

@@ -52,6 +52,11 @@ trait Model {
     /// Reads every byte through `node`, and checks it against the history. Returns a description of each key, which
     /// must be the same in all datacenters. Call this only when the cluster has settled.
     fn verify<'m>(&'m self, cluster: &'m Cluster, node: &'m Node) -> LocalBoxFuture<'m, Result<Contents>>;
+
+    /// The checks that change something. They follow `verify` in all datacenters.
+    fn conclude<'m>(&'m self, _cluster: &'m Cluster) -> LocalBoxFuture<'m, Result<()>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
 }
 
 type Contents = BTreeMap<String, String>;
@@ -131,6 +136,7 @@ impl Workloads {
                 let found: Vec<_> = all.iter().map(|contents| contents.get(key)).collect();
                 check!(cluster, "C3", key, found.iter().all(|one| *one == found[0]), "the datacenters have {found:?}");
             }
+            model.conclude(cluster).await?;
         }
         Ok(())
     }

@@ -598,6 +598,9 @@ pub struct ConflictsArgs {
     /// Maximum number of conflicts. The oldest are listed first.
     #[arg(long, default_value_t = CONFLICTS_SHOWN_MAX, value_parser = parse_limit)]
     pub limit: usize,
+    /// Also mark the conflicts so far as seen, which ends the health check `conflicts-unreviewed`.
+    #[arg(long, conflicts_with_all = ["since", "after"])]
+    pub review: bool,
 }
 
 /// The number of conflicts that one call shows by default.

@@ -19,11 +19,11 @@ use crate::{
     OwnerLimits, PageQuery, ParkedVolume, PolicyRequest, PositionQuery, Protection, ProviderInfo, ProviderRequest,
     QuotaInfo, ReinstateRequest, RemoteCheck, RemoteInfo, RemoteName, RemoteRequest, RemoveRequest, RemovedNode,
     RepairListing, RepairRequest, ReplicationStatus, ResizeVdisk, RestoreReport, RestoreRequest, RestoreVdisk,
-    Restored, RestoredPage, RetryRequest, Revived, RightsChanged, RuleReport, SealedReport, SecretsListing,
-    SecretsStep, Signer, SnapshotLockRequest, SnapshotRequest, SnapshotSchedule, StartRequest, Status, StatusQuery,
-    StopVerdict, TakenOver, Traffic, TrafficQuery, UserInfo, UserRequest, Vdisk, VdiskQuery, VdiskSnapshot,
-    VerificationListing, VerifyRequest, VolumeListing, VolumeSummary, WaitReport, WaitRequest, WindowRequest,
-    WorkerListing, WritesReport, WritesRequest,
+    Restored, RestoredPage, RetryRequest, ReviewRequest, Reviewed, Revived, RightsChanged, RuleReport, SealedReport,
+    SecretsListing, SecretsStep, Signer, SnapshotLockRequest, SnapshotRequest, SnapshotSchedule, StartRequest, Status,
+    StatusQuery, StopVerdict, TakenOver, Traffic, TrafficQuery, UserInfo, UserRequest, Vdisk, VdiskQuery,
+    VdiskSnapshot, VerificationListing, VerifyRequest, VolumeListing, VolumeSummary, WaitReport, WaitRequest,
+    WindowRequest, WorkerListing, WritesReport, WritesRequest,
 };
 
 macro_rules! calls {
@@ -138,6 +138,8 @@ calls! {
     POST "replication/wait" replication_wait() body WaitRequest -> WaitReport;
     /// List a page of the concurrent writes that lost
     GET "replication/conflicts" conflicts() query ConflictsParameters -> ConflictPage;
+    /// Mark the conflicts that are recorded so far as seen, in all datacenters
+    POST "replication/conflicts/review" review_conflicts() body ReviewRequest -> Reviewed, 30 s;
     /// Make a write that lost a conflict the current one
     POST "replication/restore" restore_lost_write() body ReinstateRequest -> Restored, 21_600 s;
     /// List the mirrors that are stalled

@@ -210,6 +210,21 @@ pub struct ConflictPage {
     pub not_asked: Vec<String>,
 }
 
+/// Selects the conflicts to mark as seen; by default all of them.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReviewRequest {
+    /// Only the conflicts of this bucket.
+    #[serde(default)]
+    pub bucket: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub struct Reviewed {
+    /// The datacenters whose conflicts are not marked, with the reasons.
+    pub not_marked: std::collections::BTreeMap<String, String>,
+}
+
 /// One datacenter's version.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct VersionAt {

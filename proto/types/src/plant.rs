@@ -308,6 +308,8 @@ pub enum Planted {
     MandateBeforeWrites,
     /// A conditional delete wins against writes that it has not seen (`derived-follows-read`).
     MatchedDeleteIsOrdinary,
+    /// A delete ends the losers of its key, also those that it has not seen (`no-quiet-loser`).
+    UnseenLoserDeleted,
     /// Buckets and users that two owners create under one name become one (`no-shared-name`).
     OwnersMerged,
     /// A creator does not wait while another datacenter has reserved the name (`creators-ask-first`).
@@ -463,6 +465,7 @@ impl Planted {
         Planted::MandateIgnored,
         Planted::MandateBeforeWrites,
         Planted::MatchedDeleteIsOrdinary,
+        Planted::UnseenLoserDeleted,
         Planted::OwnersMerged,
         Planted::ReservationIgnored,
         Planted::ForkDeleteLeavesNoMarker,

@@ -1,12 +1,12 @@
 //! `meridian replication explain`, `conflicts`, `restore`, `parked list` and `parked retry`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use anyhow::Result;
 use meridian_admin_api::{
     AdminApi, CONFLICTS_PAGE_MAX, Conflict, ConflictsParameters, ExplainParameters, ParkedVolume, ReinstateRequest,
-    RetryRequest,
+    RetryRequest, ReviewRequest,
 };
 use meridian_env::{Clock, SystemClock};
 use meridian_server::UsageError;
@@ -68,6 +68,11 @@ pub async fn replication_explain(connection: &ConnectionArgs, object: &str) -> R
 pub async fn replication_conflicts(connection: &ConnectionArgs, args: &ConflictsArgs) -> Result<ExitCode> {
     let client = connection.client()?;
     let since_ms = args.since.map(|age| SystemClock::new().wall().unix_ms().saturating_sub(age.as_millis() as u64));
+    // The mark comes first, so a conflict that is missing from the list is not marked.
+    let mut not_marked = BTreeMap::new();
+    if args.review {
+        not_marked = client.review_conflicts(&ReviewRequest { bucket: args.bucket.clone() }).await?.not_marked;
+    }
     let mut after = args.after.clone();
     let (mut conflicts, mut not_asked): (Vec<Conflict>, BTreeSet<String>) = (Vec::new(), BTreeSet::new());
     loop {
@@ -101,7 +106,11 @@ pub async fn replication_conflicts(connection: &ConnectionArgs, args: &Conflicts
             conflict.restore_id.unwrap_or_default(),
         ]);
     }
-    show(connection, &conflicts, || rows)
+    let code = show(connection, &conflicts, || rows)?;
+    for (datacenter, reason) in &not_marked {
+        remark(format!("the conflicts of {datacenter} are not marked as seen: {reason}; repeat this later"));
+    }
+    Ok(if not_marked.is_empty() { code } else { ExitCode::FAILURE })
 }
 
 /// Makes the losing write of a conflict the current object of BUCKET/KEY.

@@ -371,7 +371,7 @@ async fn count(State(metrics): State<Arc<NodeMetrics>>, request: Request, next: 
         Some("/admin/v1/volumes" | "/admin/v1/volumes/summary") => "volumes",
         Some("/admin/v1/replication/status") => "replication-status",
         Some("/admin/v1/replication/wait") => "replication-wait",
-        Some("/admin/v1/replication/conflicts") => "replication-conflicts",
+        Some("/admin/v1/replication/conflicts" | "/admin/v1/replication/conflicts/review") => "replication-conflicts",
         Some("/admin/v1/replication/restore") => "replication-restore",
         Some("/admin/v1/replication/parked") => "replication-parked",
         Some("/admin/v1/replication/parked/retry") => "replication-retry",

@@ -57,6 +57,7 @@ kinds! {
     NewTier "new-tier" Warning "protection-is-missing",
     NoFailover "no-failover" Warning "protection-is-missing",
     DatacentersDiffer "datacenters-differ" Warning "datacenters-differ",
+    ConflictsUnreviewed "conflicts-unreviewed" Warning "changes-have-lost-a-conflict",
     NameTaken "name-taken" Warning "two-owners-created-one-name",
     LossBudgetExceeded "loss-budget-exceeded" Warning "a-datacenter-is-behind",
     DatacenterRebuilds "datacenter-rebuilds" Error "all-disks-of-a-datacenter-are-lost",

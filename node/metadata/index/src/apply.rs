@@ -7,6 +7,7 @@
 
 mod adopt;
 mod buckets;
+mod conflicts;
 mod correct;
 mod deciders;
 mod derived;

@@ -320,6 +320,24 @@ pub(crate) fn conflict(loser: Stamp, bucket: BucketId, key: &str) -> Vec<u8> {
     join(CONFLICTS, &[&loser.to_bytes(), &bucket.0, key.as_bytes(), &[KEY_END]])
 }
 
+/// The start of the rows of `unseen_loser` for one key.
+pub(crate) fn unseen_losers(bucket: BucketId, key: &str) -> Vec<u8> {
+    join(UNSEEN_LOSERS, &[&bucket.0, key.as_bytes(), &[KEY_END]])
+}
+
+pub(crate) fn unseen_loser(bucket: BucketId, key: &str, loser: Stamp) -> Vec<u8> {
+    join(&unseen_losers(bucket, key), &[&loser.to_bytes()])
+}
+
+/// The stamp at the end of a row of `unseen_loser`.
+pub(crate) fn parse_unseen_loser(row: &[u8]) -> Option<Stamp> {
+    Stamp::from_bytes(*row.last_chunk()?).ok()
+}
+
+pub(crate) fn unreviewed(bucket: BucketId) -> Vec<u8> {
+    join(UNREVIEWED, &[&bucket.0])
+}
+
 /// Bucket and key in the row of a conflict; the key is empty for a bucket row.
 pub(crate) fn parse_conflict(row: &[u8]) -> Option<(BucketId, String)> {
     let (bucket, rest) = row.get(1 + Stamp::LENGTH..)?.split_first_chunk::<BUCKET_LENGTH>()?;
@@ -361,7 +379,7 @@ pub(crate) fn asker_run(bucket: BucketId) -> Vec<u8> {
     join(ASKER_RUNS, &[&bucket.0])
 }
 
-/// The bucket of a row of `write_freeze`, `open_write_freeze` or `mandate`.
+/// The bucket of a row of `write_freeze`, `open_write_freeze`, `mandate` or `unreviewed`.
 pub(crate) fn parse_bucket_row(row: &[u8]) -> Option<BucketId> {
     Some(BucketId(row.get(1..)?.try_into().ok()?))
 }

@@ -31,7 +31,7 @@ pub use kinds::{
     WriteFreeze,
 };
 pub use kinds::{AskerRunOf, MandateChanges, MandateOf, MandatesHandedTo};
-pub use kinds::{SetAside, TotalUsage, UsageOf, UseOfName};
+pub use kinds::{SetAside, TotalUsage, Unreviewed, UsageOf, UseOfName};
 
 pub use crate::history::Which;
 pub use kinds::{BackedUp, BacklogOfBackup, BackupEntries, MayFollowLoss};

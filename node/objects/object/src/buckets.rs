@@ -17,6 +17,7 @@ pub(crate) mod past_names;
 mod remote_clients;
 pub(crate) mod remotes;
 pub(crate) mod retainer;
+mod reviews;
 mod set_aside;
 pub(crate) mod takeover;
 pub(crate) mod vdisks;

@@ -84,7 +84,7 @@ async fn delete_all(cluster: &Cluster, node: &Node) -> Result<(), String> {
     Ok(())
 }
 
-/// The loser of a conflict stays in the history for a week, unless its key is deleted.
+/// The loser of a conflict stays in the history for a week, unless its key is deleted afterwards.
 async fn release_losers(cluster: &Cluster, node: &Node) -> Result<(), String> {
     let request = Request::rest("GET", format!("/admin/v1/replication/conflicts?bucket={BUCKET}"));
     let page = definite(cluster, node, request).await?.json();

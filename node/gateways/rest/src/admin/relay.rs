@@ -9,7 +9,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::http::StatusCode;
 use futures::future::join_all;
-use meridian_admin_api::{DrainRequest, MuteRequest, RemoveRequest, RepairRequest, TrafficRange};
+use meridian_admin_api::{DrainRequest, MuteRequest, RemoveRequest, RepairRequest, ReviewRequest, TrafficRange};
 use meridian_replication::Sibling;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -43,6 +43,7 @@ pub(crate) enum Relayed {
     PauseRepair(RepairRequest),
     Mute(MuteRequest),
     CancelJob(String, String),
+    ReviewConflicts(ReviewRequest),
 }
 
 /// The response, or the status and the text of a refusal.
@@ -57,9 +58,12 @@ impl Relayed {
             Self::Summary | Self::Nodes | Self::Node(_) | Self::Protection | Self::Jobs | Self::Traffic(_) => {
                 REPORT_DEADLINE
             }
-            Self::Drain(_) | Self::Remove(_) | Self::PauseRepair(_) | Self::Mute(_) | Self::CancelJob(..) => {
-                CHANGE_DEADLINE
-            }
+            Self::Drain(_)
+            | Self::Remove(_)
+            | Self::PauseRepair(_)
+            | Self::Mute(_)
+            | Self::CancelJob(..)
+            | Self::ReviewConflicts(_) => CHANGE_DEADLINE,
         }
     }
 

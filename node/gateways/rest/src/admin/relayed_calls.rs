@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::handlers::{Refusal, Reply, Sent};
 use super::relay::{Outcome, Relayed};
-use super::{AdminState, jobs, nodes, overview, protection, status, traffic, volumes};
+use super::{AdminState, jobs, nodes, overview, protection, replication, status, traffic, volumes};
 
 /// Runs the call here, and returns its `Outcome`.
 pub(crate) fn run(call: Relayed, state: AdminState) -> BoxFuture<'static, String> {
@@ -33,6 +33,7 @@ pub(crate) fn run(call: Relayed, state: AdminState) -> BoxFuture<'static, String
             Relayed::PauseRepair(request) => written(volumes::pause_repair(state, Sent::given(request)).await),
             Relayed::Mute(request) => written(status::mute_check(state, Sent::given(request)).await),
             Relayed::CancelJob(kind, bucket) => written(jobs::cancel_job(state, Path((kind, bucket))).await),
+            Relayed::ReviewConflicts(request) => written(replication::review_here(&state, &request).await),
         }
     }
     .boxed()

@@ -5,18 +5,19 @@ use axum::extract::Query;
 use meridian_admin_api::{
     BACKLOG_PAGE_MAX, BacklogPage, BacklogParameters, CONFLICTS_PAGE_MAX, CompareRequest, ComparisonListing,
     ConflictPage, ConflictsParameters, ExplainParameters, Explanation, ParkedVolume, ReinstateRequest,
-    ReplicationStatus, Restored, RetryRequest, WaitReport, WaitRequest,
+    ReplicationStatus, Restored, RetryRequest, ReviewRequest, Reviewed, WaitReport, WaitRequest,
 };
 use meridian_replication::{BacklogQuery, ConflictQuery, ReplicationError, stamp_of_id};
 use meridian_types::{BucketName, ObjectKey};
 
 use super::AdminState;
 use super::handlers::{Refusal, Reply, Sent, routes};
+use super::relay::Relayed;
 use crate::openapi::QueryResult;
 
 routes! {
     replication_status replication_wait conflicts restore_lost_write parked retry_parked explain comparison
-    compare_datacenters backlog
+    compare_datacenters backlog review_conflicts
 }
 
 async fn replication_status(state: AdminState) -> Json<ReplicationStatus> {
@@ -32,6 +33,19 @@ async fn conflicts(state: AdminState, query: QueryResult<ConflictsParameters>) -
     let bucket = bucket.map(|name| name.parse::<BucketName>()).transpose().map_err(Refusal::bad_request)?;
     let query = ConflictQuery { bucket, since_ms, after, limit: limit.unwrap_or(CONFLICTS_PAGE_MAX) };
     reply(state.replication.inspection.conflicts(&query).await)
+}
+
+async fn review_conflicts(state: AdminState, request: Sent<ReviewRequest>) -> Reply<Reviewed> {
+    let request = request.read_as("review request")?;
+    // A wrong name is refused, and not reported as a failure of each datacenter.
+    let Json(()) = review_here(&state, &request).await?;
+    let (_, not_marked) = Relayed::ReviewConflicts(request).everywhere::<()>(&state).await;
+    Ok(Json(Reviewed { not_marked }))
+}
+
+pub(super) async fn review_here(state: &AdminState, request: &ReviewRequest) -> Reply<()> {
+    let bucket = request.bucket.as_deref().map(str::parse::<BucketName>).transpose().map_err(Refusal::bad_request)?;
+    Ok(Json(state.objects.buckets().review_conflicts(bucket.as_ref()).await?))
 }
 
 async fn restore_lost_write(state: AdminState, request: Sent<ReinstateRequest>) -> Reply<Restored> {

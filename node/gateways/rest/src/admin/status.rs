@@ -1,6 +1,7 @@
 //! The state of the responding node and of its datacenter, for `meridian status`.
 
 mod checks;
+mod conflicts;
 mod names;
 mod site;
 mod watch;
@@ -105,6 +106,9 @@ pub(super) async fn examined(state: &AdminState, depth: Depth) -> Status {
     let SiteHealth { checks, mut notices, .. } = SiteHealth::of(&status, &survey);
     let mut checks = facts.checks(checks);
     checks.extend(taken.unwrap_or_default());
+    if replication.datacenters.iter().any(|it| it.name == status.datacenter && it.conflicts > 0) {
+        checks.extend(tokio::time::timeout(VDISKS_WAIT, conflicts::unreviewed(&state.objects)).await.ok().flatten());
+    }
     let mut reported = Vec::new();
     for other in replication.datacenters.iter().filter(|other| other.name != status.datacenter) {
         let mut site = sites.remove(&other.name).unwrap_or_default();

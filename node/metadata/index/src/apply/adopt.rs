@@ -377,7 +377,8 @@ fn merge_copied(apply: &mut Apply<'_, '_>, copied: Copied) -> Result<(), Machine
             Ok(())
         }
         Copied::History(row) => apply.merge_copied_history(row),
-        Copied::Conflict { bucket, key, row } => apply.record_conflict(bucket, &key, &row),
+        // The source has found it, and asks for the review.
+        Copied::Conflict { bucket, key, row } => apply.store_conflict(bucket, &key, &row, Timestamp::ZERO).map(drop),
         Copied::Moved { bucket, key, version, row } => {
             moves::put_moved(apply, bucket, &key, version, &row);
             Ok(())

@@ -170,6 +170,7 @@ fn recovery_operation(
             apply.view.put(keys::takeover(bucket, from), Vec::new());
             Ok(Outcome::LateWritesExpected)
         }
+        RecoveryOperation::ReviewConflicts { bucket, .. } => apply.review_conflicts(bucket),
     }
 }
 

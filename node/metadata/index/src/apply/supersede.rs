@@ -14,12 +14,11 @@ mod transitions;
 use meridian_types::{BucketId, ObjectKey, Stamp, UploadId};
 
 use crate::apply::Apply;
-use crate::apply::machine::{CONFLICTS_KEPT_MAX, MachineError};
+use crate::apply::machine::MachineError;
 use crate::apply::usage::size_of;
-use crate::conflicts::{ConflictRow, LostWrite};
 use crate::ids::VersionId;
 use crate::keys;
-use crate::kv::{KvRead, Step};
+use crate::kv::KvRead;
 use crate::objects::merge::{Merge, merge};
 use crate::objects::row::{ObjectVersion, VersionKind};
 use crate::reclaim::ReclaimRow;
@@ -40,6 +39,7 @@ impl Apply<'_, '_> {
         if existing.as_ref().is_none_or(|existing| existing.stamp != incoming.stamp) {
             self.count_change(bucket, self.logged.map_or(incoming.stamp, |(logged, _)| logged), &incoming)?;
         }
+        self.end_seen_losers(bucket, key, &incoming)?;
         self.merge_lists((bucket, key), &mut incoming, existing.as_mut())?;
         let row = match incoming.version {
             VersionId::Null => keys::object_null(bucket, key),
@@ -104,19 +104,6 @@ impl Apply<'_, '_> {
         self.version_replaced(bucket, sizes, current)
     }
 
-    /// Records that `loser` has lost against the concurrent write with the stamp `winner`.
-    pub(super) fn record_loser(
-        &mut self,
-        bucket: BucketId,
-        key: &ObjectKey,
-        winner: Stamp,
-        loser: &ObjectVersion,
-    ) -> Result<(), MachineError> {
-        let lost = LostWrite::from(&loser.kind);
-        let row = ConflictRow::Object { bucket, key: key.clone(), winner, loser: loser.stamp, lost };
-        self.record_conflict(bucket, key.as_str(), &row)
-    }
-
     /// Writes a version to its row. A tombstone is stored outside the key range that listings scan.
     pub(super) fn write_version(&mut self, row: &[u8], version: &ObjectVersion, replaced: Option<&ObjectVersion>) {
         let is_tombstone = |version: &ObjectVersion| version.kind == VersionKind::Tombstone;
@@ -172,33 +159,5 @@ impl Apply<'_, '_> {
     ) {
         let row = keys::reclaim_part(superseding, bucket, key, upload, number);
         self.view.put(row, ReclaimRow::Part { upload, number, part }.to_record());
-    }
-
-    /// Records a conflict, and drops the oldest conflicts if there are more than `CONFLICTS_KEPT_MAX`. `key` is the
-    /// object's key or the name of a bucket setting. `key` is empty for a conflict of a whole bucket row.
-    pub(super) fn record_conflict(
-        &mut self,
-        bucket: BucketId,
-        key: &str,
-        conflict: &ConflictRow,
-    ) -> Result<(), MachineError> {
-        let row = keys::conflict(conflict.loser(), bucket, key);
-        if self.view.get(&row)?.is_none() {
-            self.state.conflicts += 1;
-        }
-        self.view.put(row, conflict.to_record());
-        while self.state.conflicts > CONFLICTS_KEPT_MAX {
-            let mut oldest = None;
-            self.view.scan(keys::CONFLICTS, &keys::successor(keys::CONFLICTS.to_vec()), &mut |row, _| {
-                oldest = Some(row.to_vec());
-                Step::Stop
-            })?;
-            let Some(oldest) = oldest else {
-                return Err(MachineError::Invariant(format!("{} conflicts counted, none kept", self.state.conflicts)));
-            };
-            self.view.delete(oldest);
-            self.state.conflicts -= 1;
-        }
-        Ok(())
     }
 }

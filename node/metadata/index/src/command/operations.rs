@@ -126,6 +126,7 @@ impl Operation {
     /// Whether the operation belongs to the catalog's group rather than to a partition's.
     pub(crate) fn is_for_catalog(&self) -> bool {
         match self {
+            Self::Recovery(RecoveryOperation::ReviewConflicts { in_catalog, .. }) => *in_catalog,
             Self::Object(_)
             | Self::Upload(_)
             | Self::Rename(_)

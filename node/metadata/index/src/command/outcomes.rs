@@ -62,6 +62,8 @@ pub enum Outcome {
     },
     #[serde(serialize_with = "VariantSince::<2>::unit")]
     HandedOver,
+    #[serde(serialize_with = "VariantSince::<2>::unit")]
+    ConflictsReviewed,
 }
 
 /// The refusals that belong to no single subject, from the partition down to the version.

@@ -34,6 +34,10 @@ prefixes! {
     LATEST_LISTS = b"W";
     /// `loser(9) bucket(16) key 00`. The key is empty if a bucket row lost.
     CONFLICTS = b"k";
+    /// `bucket(16) key 00 loser(9)`: no delete of the key has seen this loser.
+    UNSEEN_LOSERS = b"*";
+    /// `bucket(16)`: the number of conflicts that nobody has reviewed.
+    UNREVIEWED = b"&";
     /// `datacenter(1) stamp(9) bucket(16) key 00`: a write that was lost with this datacenter, and was reverted here.
     LOST_WRITES = b"X";
     /// `bucket(16)`: what the bucket stores here.
@@ -191,6 +195,6 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let all: Vec<u8> = ALL.iter().map(|(_, prefix)| prefix[0]).collect();
-        assert_eq!(all, b"ozTvGupqWkXB<>stHFlrcijmnfeQO#$%[]LMNARYZ{|}~EJKDbd_IV@hUawy^`=gxPCS");
+        assert_eq!(all, b"ozTvGupqWk*&XB<>stHFlrcijmnfeQO#$%[]LMNARYZ{|}~EJKDbd_IV@hUawy^`=gxPCS");
     }
 }

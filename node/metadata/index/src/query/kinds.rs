@@ -125,6 +125,7 @@ queries! { kv;
         conflicts::conflicts(kv, *after, *limit);
     16 Lookup KeptLoser { bucket: BucketId, key: ObjectKey, loser: Stamp, now: Timestamp } -> Option<ObjectVersion> =
         conflicts::kept_loser(kv, *bucket, key, *loser, *now);
+    199 Range Unreviewed {} -> Vec<(BucketId, u64)> = conflicts::unreviewed(kv);
     78 Partition Contents { bucket: BucketId, rows_max: u32 } -> crate::Contents =
         crate::Contents::read(kv, *bucket, *rows_max);
     /// Counts the objects whose sealed key begins with `prefix`.

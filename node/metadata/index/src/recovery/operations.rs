@@ -1,5 +1,6 @@
 //! Operations that follow the loss or the outage of another datacenter.
 
+use meridian_types::encoding::VariantSince;
 use meridian_types::{BucketId, DatacenterId, ObjectKey, Stamp};
 use serde::{Deserialize, Serialize};
 
@@ -23,4 +24,12 @@ pub enum RecoveryOperation {
     /// datacenter is the home are then recorded as conflicts (late-writes-are-listed). The outcome is
     /// `LateWritesExpected`.
     ExpectLateWrites { bucket: BucketId, from: DatacenterId },
+    /// Notes that an operator has seen the conflicts of a bucket, or of all, that are recorded so far
+    /// (`no-quiet-loser`). The outcome is `ConflictsReviewed`.
+    ReviewConflicts {
+        #[serde(serialize_with = "VariantSince::<2>::serialize")]
+        bucket: Option<BucketId>,
+        /// The catalog has the conflicts of settings.
+        in_catalog: bool,
+    },
 }

@@ -1,7 +1,8 @@
 //! Restores a write that lost a conflict: its bytes are written again under the same key (docs/design/consistency.md).
 //!
 //! Invariants: the new write is encrypted at least as strongly as the write that lost; a failure changes nothing; the
-//! new write replaces only the object that was current when the restore began (`derived-follows-read`).
+//! new write replaces only the object that was current when the restore began (`derived-follows-read`). A deleted
+//! key has no such object, and gets an ordinary write.
 
 use meridian_boxed::boxed;
 use meridian_index::{
@@ -37,8 +38,7 @@ impl Objects {
         let kept = query::KeptLoser { bucket: bucket.id, key: key.clone(), loser, now: self.rows.wall() };
         let (kept, current) =
             self.rows.query(partition, (kept, query::Object { bucket: bucket.id, key: key.clone() })).await?;
-        let read = current.map(|current| current.stamp);
-        let (Some(row), Some(read)) = (kept.and_then(|version| read_row(key.clone(), version)), read) else {
+        let Some(row) = kept.and_then(|version| read_row(key.clone(), version)) else {
             let reason = "that write is not kept; `meridian replication conflicts` lists the kept writes".to_owned();
             return Err(ObjectError::InvalidArgument { argument: "id", reason });
         };
@@ -48,12 +48,14 @@ impl Objects {
         let (etag, size, checksums) = (body.etag.clone(), body.size, body.checksums.clone());
         let encryption = body.attributes.encryption.clone();
         let (chunks, mode) = (self.parts.chunks.uncommitted(body.chunks.clone()), bucket.settings.version_mode());
-        let operation = if bucket.kind().traits().is_cache {
+        let operation = match current.map(|current| current.stamp) {
+            None => ObjectOperation::Put { bucket: bucket.id, key, mode, body, condition: Condition::Absent },
             // A derived write could lose against an eviction in another datacenter.
-            let condition = Condition::Matches(meridian_index::Wanted::stamped(read));
-            ObjectOperation::Put { bucket: bucket.id, key, mode, body, condition }
-        } else {
-            ObjectOperation::ReplaceRead { bucket: bucket.id, key, mode, body: Box::new(body), read }
+            Some(read) if bucket.kind().traits().is_cache => {
+                let condition = Condition::Matches(meridian_index::Wanted::stamped(read));
+                ObjectOperation::Put { bucket: bucket.id, key, mode, body, condition }
+            }
+            Some(read) => ObjectOperation::ReplaceRead { bucket: bucket.id, key, mode, body: Box::new(body), read },
         };
         let (stamp, version, replaced) = match self.commit(partition, operation, chunks, Timestamp::ZERO).await? {
             Outcome::Refused(Refusal::PreconditionFailed) => {

@@ -43,6 +43,14 @@ function conflictRow({ bucket, key, restore_id: id, loser, winner, lost, lost_si
   ];
 }
 
+/** Ends the health check for this bucket. */
+async function review(bucket: string) {
+  const { not_marked: silent } = await admin.post("replication/conflicts/review", {}, { bucket });
+  const names = Object.keys(silent);
+  if (names.length > 0) throw new Error(`Those of ${list(names)} are not marked: there is no response. Try again later.`);
+  closeDialogs();
+}
+
 export const showConflicts = (bucket: string) =>
   openDialog(
     `Conflicts in ${bucket}`,
@@ -50,9 +58,9 @@ export const showConflicts = (bucket: string) =>
       {(page) => (
         <>
           <Note>
-            Two datacenters wrote the same object at the same time. All of them show the later write. The other one can
-            be restored for a week, unless the object is deleted. Buckets with versions keep both. A late write has
-            taken effect, but its bucket had a new home by then.
+            Two datacenters changed the same object at the same time. All of them show the later change. A write that
+            has lost can be restored for a week, unless the object is deleted afterwards. Buckets with versions keep
+            both. A late write has taken effect, but its bucket had a new home by then.
           </Note>
           {page.not_asked.length > 0 && (
             <p>
@@ -64,6 +72,7 @@ export const showConflicts = (bucket: string) =>
             rows={page.conflicts.map(conflictRow)}
             empty="No write has lost."
           />
+          {page.conflicts.length > 0 && <Button run={() => review(bucket)}>Mark as seen</Button>}
           {page.next && (
             <>
               <Note>These are the oldest. The rest:</Note>
