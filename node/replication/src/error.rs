@@ -13,6 +13,8 @@ pub enum ReplicationError {
     NoSuchNode { name: String, nodes: String },
     #[error("node {name} does not respond ({reason}); repeat the command, or use `node remove --lost` if it is lost")]
     NodeSilent { name: String, reason: String },
+    #[error("node {name} was added, but has not started; start it, or withdraw it with `meridian node remove {name}`")]
+    NodeNotStarted { name: String },
     #[error("node {name} is running, or was running a moment ago; stop it first")]
     NodeRuns { name: String },
     #[error(transparent)]

@@ -97,10 +97,7 @@ impl Nodes {
             return Ok(self.content(node, name.to_owned()));
         }
         if let Some(node) = self.in_state(name, NodeState::Joining) {
-            if !request.dry_run {
-                control.withdraw(node).await.map_err(ReplicationError::Nodes)?;
-            }
-            return Ok(self.content(node, name.to_owned()));
+            return self.withdraw(node, request).await;
         }
         let node = self.node_named(name)?;
         let successor_rack = request.successor_rack.as_deref();
@@ -114,6 +111,14 @@ impl Nodes {
             control.leave(node.id, true).await.map_err(ReplicationError::Nodes)?;
         }
         Ok(content)
+    }
+
+    /// Removes a node that was added and has never started. It has nothing, so every kind of removal does the same.
+    async fn withdraw(&self, node: NodeId, request: &RemoveRequest) -> Result<RemovedNode, ReplicationError> {
+        if !request.dry_run {
+            self.local.control.withdraw(node).await.map_err(ReplicationError::Nodes)?;
+        }
+        Ok(self.content(node, request.node.clone()))
     }
 
     /// A dead node can't leave, and gossip may not know yet that it is dead.
@@ -164,6 +169,9 @@ impl Nodes {
     /// `NoSuchNode`; `NodeRuns`; `Loss`; or the reason why the control group did not commit the change.
     pub async fn lose_node(&self, request: &RemoveRequest) -> Result<RemovedNode, ReplicationError> {
         let control = &self.local.control;
+        if let Some(node) = self.in_state(&request.node, NodeState::Joining) {
+            return self.withdraw(node, request).await;
+        }
         let node = self.node_named(&request.node)?;
         self.confirm_down(&node).await?;
         let mut content = self.losses_with(node.id, node.info.name.as_str()).await;

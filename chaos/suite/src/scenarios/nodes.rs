@@ -33,6 +33,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(blob_deletes_while_an_inherited_mirror_moves, shape(2, 3)),
         scenario!(replacement_of_a_node_that_has_just_died, shape(1, 3)),
         scenario!(replacement_of_a_node_that_has_just_started, shape(1, 3)),
+        scenario!(removals_of_nodes_that_have_never_started, shape(1, 3)),
         scenario!(replacement_leads_while_a_node_is_cut_off, shape(1, 5).auto()),
         scenario!(blobs_at_a_node_that_is_cut_off, shape(1, 3)),
         scenario!(dead_node_with_a_mirror, small_volumes, LostCopyCounted),
@@ -406,5 +407,26 @@ async fn upgrade_all(scene: Scene<'_>) -> Result<()> {
     for place in ["dc-a-1", "dc-b-2", "dc-c-3"] {
         expect_levels(place, new, new).await?;
     }
+    Ok(())
+}
+
+/// Their machines break before their first start.
+async fn removals_of_nodes_that_have_never_started(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    let removals = ["remove dc-a-4", "remove dc-a-5 --lost", "replace dc-a-6 dc-a-7"];
+    for (name, removal) in ["dc-a-4", "dc-a-5", "dc-a-6"].into_iter().zip(removals) {
+        scene.run("dc-a", &format!("node add {name}")).await?;
+        scene.adopt_new_nodes()?;
+        scene.retire(&scene.at(name)).await?;
+        pass(5).await;
+        let drained = scene.command(Some(&scene.node("dc-a")), &format!("node drain {name}")).await;
+        ensure!(drained.as_ref().is_err_and(|error| error.contains("has not started")), "{drained:?}");
+        scene.run("dc-a", &format!("node {removal}")).await?;
+    }
+    scene.adopt_new_nodes()?;
+    scene.settle().await?;
+    let listed = scene.json("dc-a", "node list").await;
+    let names: Vec<&str> = rows(&listed).filter_map(|node| node["name"].as_str()).collect();
+    ensure!(names == ["dc-a-1", "dc-a-2", "dc-a-3", "dc-a-7"], "{listed}");
     Ok(())
 }

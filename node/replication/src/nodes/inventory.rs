@@ -97,6 +97,9 @@ impl Nodes {
     pub(crate) fn node_named(&self, name: &str) -> Result<NodeRecord, ReplicationError> {
         let nodes = self.local.control.nodes();
         let found = nodes.iter().find(|node| node.info.name.as_str() == name || node.id.0.to_string() == name);
+        if found.is_none() && self.in_state(name, NodeState::Joining).is_some() {
+            return Err(ReplicationError::NodeNotStarted { name: name.to_owned() });
+        }
         found.cloned().ok_or_else(|| ReplicationError::NoSuchNode {
             name: name.to_owned(),
             nodes: nodes.iter().map(|node| node.info.name.to_string()).collect::<Vec<_>>().join(", "),

@@ -31,7 +31,7 @@ async fn drain_node_in(
 pub(super) async fn drain_node(state: AdminState, request: Sent<DrainRequest>) -> Reply<NodeListing> {
     let request = request.read()?;
     state.replication.nodes.drain(&request.node, request.draining).await.map(Json).map_err(|error| match error {
-        ReplicationError::NoSuchNode { .. } => Refusal::not_found(error),
+        ReplicationError::NoSuchNode { .. } | ReplicationError::NodeNotStarted { .. } => Refusal::not_found(error),
         _ => Refusal::unavailable(error),
     })
 }
@@ -73,7 +73,9 @@ async fn add_node(state: AdminState, node: Sent<NodeEntry>) -> Reply<AddedNode> 
 /// The response to a change of nodes or datacenters.
 pub(super) fn changed<T>(changed: Result<T, ReplicationError>) -> Reply<T> {
     changed.map(Json).map_err(|error| match error {
-        ReplicationError::NoSuchNode { .. } | ReplicationError::NoSuchDatacenter { .. } => Refusal::not_found(error),
+        ReplicationError::NoSuchNode { .. }
+        | ReplicationError::NodeNotStarted { .. }
+        | ReplicationError::NoSuchDatacenter { .. } => Refusal::not_found(error),
         _ if error.is_conflict() => Refusal::new(StatusCode::CONFLICT, error),
         ReplicationError::BadNode { .. } | ReplicationError::BadDatacenter { .. } => Refusal::bad_request(error),
         _ => Refusal::unavailable(error),
