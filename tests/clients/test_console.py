@@ -601,6 +601,14 @@ def test_the_losing_write_of_a_conflict_can_be_restored(browser, console, tmp_pa
         expect(one.dialog()).to_have_count(0)
         separate.cli(*settle)
         assert [s3.get_object(Bucket="reports", Key="may")["Body"].read() for s3 in (a, c)] == [b"lost"] * 2
+        one.page.goto(f"{one.rest}/ui")
+        one.heading(re.compile("problems? found"))
+        one.page.goto(f"{one.rest}/ui#/objects/reports")
+        one.press("Conflicts")
+        one.press("Mark as seen", one.dialog())
+        expect(one.dialog()).to_have_count(0)
+        one.page.goto(f"{one.rest}/ui")
+        one.heading(re.compile("^Every datacenter"))
 
 
 def test_an_import_is_shown_with_its_rate_and_time_left(console, cluster, tmp_path):

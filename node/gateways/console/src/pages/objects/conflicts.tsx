@@ -47,7 +47,8 @@ function conflictRow({ bucket, key, restore_id: id, loser, winner, lost, lost_si
 async function review(bucket: string) {
   const { not_marked: silent } = await admin.post("replication/conflicts/review", {}, { bucket });
   const names = Object.keys(silent);
-  if (names.length > 0) throw new Error(`Those of ${list(names)} are not marked: there is no response. Try again later.`);
+  if (names.length > 0)
+    throw new Error(`Those of ${list(names)} are not marked: there is no response. Try again later.`);
   closeDialogs();
 }
 
