@@ -152,7 +152,8 @@ impl Meter {
     async fn expect_a_tenth(mut self, scene: Scene<'_>, stored: u64) -> Result<()> {
         pass(10).await;
         let sent = self.read(scene);
-        scene.note(format!("the disks had {stored} bytes, and the network has carried {sent}"));
+        // The exact number differs between two runs of a seed, and would change the trace.
+        scene.note(format!("the disks had {stored} bytes, and the network has carried {} %", 100 * sent / stored));
         ensure!(self.before > stored / 2, "the meter has missed the writes");
         ensure!(sent < stored / 10, "the disks had {stored} bytes, and the network has carried {sent}");
         Ok(())
