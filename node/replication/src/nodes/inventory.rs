@@ -26,7 +26,7 @@ impl Nodes {
     /// The nodes of this datacenter, by id.
     pub fn list(&self) -> Vec<NodeListing> {
         let (volumes, mut mirrors) = (self.local.control.volumes(), self.local.control.mirroring().mirrors());
-        // A datacenter with one node records no assignment of mirrors.
+        // A single node records only the assignments of inherited mirrors.
         mirrors.extend(self.peers.sources().ids().into_iter().flat_map(|owner| self.peers.mirrors_held(owner)));
         let leaders: Vec<NodeId> =
             self.local.meta.partitions().filter_map(|partition| Some(self.local.meta.leader(partition)?.0)).collect();

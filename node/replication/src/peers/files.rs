@@ -63,7 +63,7 @@ impl Peers {
 
     /// The volumes of `owner` that have a mirror in this datacenter, each with the node that stores the mirror.
     pub fn mirrors_held(&self, owner: DatacenterId) -> Vec<(VolumeId, NodeId)> {
-        // A single-node datacenter records no assignment of mirrors. All mirrors are on its one node.
+        // A single node has all mirrors, and records only the assignments of inherited ones.
         let held: Vec<(VolumeId, NodeId)> = if self.siblings.is_empty() {
             let states = self.local.volumes.states();
             let mirrors = states.iter().filter(|state| state.mirror);

@@ -85,8 +85,8 @@ impl Mirroring<'_> {
         self.commit_assignments(share_out(&registry, &self.control.inner.config.liveness, missing)?).await
     }
 
-    /// Assigns to this node the mirrors on its disk that have no node. A datacenter of one node records no assignments.
-    /// Once it grows, reads, repair and the removal of nodes find a mirror only by its assignment.
+    /// Assigns to this node the mirrors on its disk that have no node. A single node records only inherited ones.
+    /// Once its datacenter grows, reads, repair and the removal of nodes find a mirror only by its assignment.
     ///
     /// # Errors
     /// The errors that any command can return. A retry is always safe.

@@ -114,7 +114,7 @@ pub(crate) fn judge_mirror(registry: &Registry, node: NodeId, file: &VolumeStatu
     let is_whole = seen.is_sealed && seen.length == Some(file.committed) && file.damaged.is_empty();
     let is_current = seen.held_length == Some(file.committed) && file.damaged.is_empty();
     match registry.mirrors.get(&volume) {
-        // A datacenter of one node records no assignments, and a rebuilt one has lost them.
+        // A single node records only the assignments of inherited mirrors, and a rebuilt datacenter has lost them.
         None if registry.nodes.len() == 1 || (seen.is_forgotten && registry.rebuild.is_some()) => Verdict::Take,
         None => Verdict::Wait("no node is to have its mirror"),
         Some(holder) if *holder == node || registry.lost_nodes.contains(holder) => Verdict::Take,
