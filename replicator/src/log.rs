@@ -13,6 +13,7 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
+use meridian_types::encoding::FieldSince;
 use meridian_types::{
     EntryHash, Incarnation, LogPosition, RecordError, RecordKind, Sequence, Stamp, Timestamp, TraceContext,
     decode_record, encode_record,
@@ -60,6 +61,9 @@ pub struct LogEntry {
     pub mutation: Bytes,
     /// Present if the bucket had event rules, and for a fall-back.
     pub requester: Option<Box<Requester>>,
+    /// Set for a write that needed the mandate of its bucket (`late-decisions-never-apply`).
+    #[serde(with = "FieldSince::<2>")]
+    pub is_decided: bool,
 }
 
 impl LogEntry {
@@ -128,6 +132,7 @@ mod tests {
             mutation: Bytes::from_static(b"mutation"),
             trace: None,
             requester: None,
+            is_decided: false,
         }
     }
 
@@ -169,6 +174,14 @@ mod tests {
     }
 
     #[test]
+    fn a_decided_entry_has_the_second_level() {
+        let entry = LogEntry { is_decided: true, ..golden() };
+        let (encoded, plain) = (entry.encode(), golden().encode());
+        assert_eq!(encoded[..encoded.len() - 4], [&[2, 2], &plain[2..plain.len() - 4], &[1]].concat());
+        assert_eq!(LogEntry::decode(&encoded).unwrap(), entry);
+    }
+
+    #[test]
     fn the_hash_of_a_position_covers_all_earlier_entries() {
         let encoded = golden().encode();
         let position = golden().position_after(EntryHash::START, &encoded);
@@ -196,6 +209,7 @@ mod tests {
                 mutation: Bytes::from(mutation),
                 trace: trace.map(|(trace, span)| TraceContext { trace, span }),
                 requester: None,
+                is_decided: false,
             }
         }
     }

@@ -63,6 +63,31 @@ def test_writers_of_two_datacenters_never_both_win(tmp_path):
         assert "dc-a, dc-b, or local" in nodes.cli("bucket", "set", "tables", "--conditions", "dc-z", codes=(1, 2))
 
 
+def test_another_datacenter_takes_over_from_the_decider(tmp_path):
+    with Nodes(tmp_path, "--datacenters", 2) as nodes:
+        nodes.start()
+        near, far = nodes.client(), nodes.client(node="dc-b-1")
+        near.create_bucket(Bucket="tables")
+        near.put_object(**CLAIM, Key="log/0", Body=b"shared")
+        nodes.settle()
+        nodes.kill("dc-b-1")
+        near.put_object(**CLAIM, Key="log/1", Body=b"late")
+        near.put_object(**CLAIM, Key="log/2", Body=b"late")
+        nodes.kill("dc-a-1")
+        nodes.start("dc-b-1")
+        assert "would take over" in nodes.cli("dc", "takeover", "dc-a", "--dry-run")
+        assert "dc-b has taken over" in nodes.cli("dc", "takeover", "dc-a", "--by", "dc-b")
+        far.put_object(**CLAIM, Key="log/1", Body=b"heir")
+        nodes.start("dc-a-1")
+        nodes.settle()
+        nodes.settle()
+        for client in (near, far):
+            keys = [row["Key"] for row in client.list_objects_v2(Bucket="tables")["Contents"]]
+            assert [client.get_object(Bucket="tables", Key=key)["Body"].read() for key in keys] == [b"shared", b"heir"]
+        listed = json.loads(nodes.cli("replication", "conflicts", "--json"))
+        assert [(row["key"], bool(row["restore_id"])) for row in listed] == [("log/1", True), ("log/2", True)]
+
+
 def test_files_are_saved_without_the_decider(tmp_path):
     with Nodes(tmp_path, "--datacenters", 2) as nodes:
         nodes.start()

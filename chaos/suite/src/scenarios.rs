@@ -32,6 +32,7 @@ mod renames;
 mod scene;
 mod small_writes;
 mod splits;
+mod succession;
 mod takeover;
 mod tiers;
 mod transitions;
@@ -108,6 +109,7 @@ pub fn all() -> Vec<Scenario> {
         renames::all,
         small_writes::all,
         splits::all,
+        succession::all,
         takeover::all,
         tiers::all,
         transitions::all,

@@ -6,6 +6,7 @@ mod blob_lane;
 mod delete_sets;
 mod handed_over_mirrors;
 mod inherited_mirrors;
+mod late_writes;
 mod lost_stubs;
 mod metadata_lane;
 mod mirror_fetch;

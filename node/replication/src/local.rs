@@ -7,7 +7,7 @@ use std::time::Duration;
 use meridian_control::{Control, RebuildRecord, RebuildStage};
 use meridian_env::HybridClock;
 use meridian_index::query::{self, Query};
-use meridian_index::{CopyReason, CopyRow, DatacenterState, ForeignOutcome, queries};
+use meridian_index::{CopyReason, CopyRow, DatacenterState, ForeignOutcome, Sites, queries};
 use meridian_partitions::{Meta, MetaError};
 use meridian_replicator::{Batch, Cursor, meta_watermark};
 use meridian_types::{
@@ -140,6 +140,13 @@ impl Local {
     pub(crate) async fn apply_batch(&self, partition: PartitionId, batch: Batch) -> Result<ForeignOutcome, MetaError> {
         batch.feature_level().require(self.control.feature_level()).map_err(MetaError::NotInForce)?;
         self.meta.apply_remote(partition, batch).await
+    }
+
+    /// `others` are the datacenters that this one replicates from.
+    pub(crate) fn sites(&self, others: impl IntoIterator<Item = DatacenterId>) -> Result<Sites, MetaError> {
+        let partition = PartitionId::CATALOG;
+        Sites::read(&self.meta.local_view(partition)?, others.into_iter().chain([self.own()]))
+            .map_err(|error| MetaError::Unavailable { partition, reason: error.to_string() })
     }
 
     /// Returns a function that gives the names of these buckets. For an unknown bucket, it gives the id.

@@ -10,20 +10,20 @@ use crate::{
     BackupQuery, BackupRequest, BackupRestoreRequest, BucketChangeRequest, BucketClassRequest, BucketConditionsRequest,
     BucketHistory, BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest, BucketRights, ChangeRequest,
     ClassInfo, ClassRequest, CloneVdisk, CompareRequest, ComparisonListing, ConflictPage, ConflictsParameters, Created,
-    DatacenterEntry, DatacenterListing, DatacenterNodes, DepartureProgress, DepartureRequest, DetachVdisk, DiffPage,
-    DiffQuery, DiskListing, DiskRequest, Done, DrainRequest, DrillPosition, DriveSettings, Duplicates, EventRule,
-    ExplainParameters, Explanation, FailedOver, FallBackPage, ForkRequest, GroupInfo, GroupRequest, HealthEvent,
-    HoldInfo, ImportReport, JobReport, KeyInfo, KeyRequest, KmsKey, KmsKeyChanged, KmsKeyRequest, LayoutListing,
-    LeaveRequest, LeavingDatacenter, LinkPast, LinkPastQuery, LinksReport, LinksRequest, LossBudgetInfo, LostWritePage,
-    MoveVdisk, MuteRequest, NewVdisk, NewVdiskName, NodeDetails, NodeDisks, NodeEntry, NodeListing, Overview,
-    OwnerLimits, PageQuery, ParkedVolume, PolicyRequest, PositionQuery, Protection, ProviderInfo, ProviderRequest,
-    QuotaInfo, ReinstateRequest, RemoteCheck, RemoteInfo, RemoteName, RemoteRequest, RemoveRequest, RemovedNode,
-    RepairListing, RepairRequest, ReplicationStatus, ResizeVdisk, RestoreReport, RestoreRequest, RestoreVdisk,
-    Restored, RestoredPage, RetryRequest, ReviewRequest, Reviewed, Revived, RightsChanged, RuleReport, SealedReport,
-    SecretsListing, SecretsStep, Signer, SnapshotLockRequest, SnapshotRequest, SnapshotSchedule, StartRequest, Status,
-    StatusQuery, StopVerdict, TakenOver, Traffic, TrafficQuery, UserInfo, UserRequest, Vdisk, VdiskQuery,
-    VdiskSnapshot, VerificationListing, VerifyRequest, VolumeListing, VolumeSummary, WaitReport, WaitRequest,
-    WindowRequest, WorkerListing, WritesReport, WritesRequest,
+    DatacenterEntry, DatacenterListing, DatacenterNodes, DatacenterTakeover, DepartureProgress, DepartureRequest,
+    DetachVdisk, DiffPage, DiffQuery, DiskListing, DiskRequest, Done, DrainRequest, DrillPosition, DriveSettings,
+    Duplicates, EventRule, ExplainParameters, Explanation, FailedOver, FallBackPage, ForkRequest, GroupInfo,
+    GroupRequest, HealthEvent, HoldInfo, ImportReport, JobReport, KeyInfo, KeyRequest, KmsKey, KmsKeyChanged,
+    KmsKeyRequest, LayoutListing, LeaveRequest, LeavingDatacenter, LinkPast, LinkPastQuery, LinksReport, LinksRequest,
+    LossBudgetInfo, LostWritePage, MoveVdisk, MuteRequest, NewVdisk, NewVdiskName, NodeDetails, NodeDisks, NodeEntry,
+    NodeListing, Overview, OwnerLimits, PageQuery, ParkedVolume, PolicyRequest, PositionQuery, Protection,
+    ProviderInfo, ProviderRequest, QuotaInfo, ReinstateRequest, RemoteCheck, RemoteInfo, RemoteName, RemoteRequest,
+    RemoveRequest, RemovedNode, RepairListing, RepairRequest, ReplicationStatus, ResizeVdisk, RestoreReport,
+    RestoreRequest, RestoreVdisk, Restored, RestoredPage, RetryRequest, ReviewRequest, Reviewed, Revived,
+    RightsChanged, RuleReport, SealedReport, SecretsListing, SecretsStep, Signer, SnapshotLockRequest, SnapshotRequest,
+    SnapshotSchedule, StartRequest, Status, StatusQuery, StopVerdict, TakenOver, TakeoverRequest, Traffic,
+    TrafficQuery, UserInfo, UserRequest, Vdisk, VdiskQuery, VdiskSnapshot, VerificationListing, VerifyRequest,
+    VolumeListing, VolumeSummary, WaitReport, WaitRequest, WindowRequest, WorkerListing, WritesReport, WritesRequest,
 };
 
 macro_rules! calls {
@@ -164,6 +164,8 @@ calls! {
     POST "datacenters/add" add_datacenter() body DatacenterEntry -> AddedDatacenter;
     /// Let a datacenter leave or stay; show what only it stores
     POST "datacenters/leave" leave_datacenter() body LeaveRequest -> LeavingDatacenter;
+    /// Decide and be the home in place of another datacenter
+    POST "datacenters/takeover" take_over_datacenter() body TakeoverRequest -> DatacenterTakeover, 600 s;
     /// Declare a datacenter lost; show what is left of it
     POST "datacenters/give-up" give_up_datacenter() body DepartureRequest -> DepartureProgress, 60 s;
     /// List the writes whose bytes were lost with it

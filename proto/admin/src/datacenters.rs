@@ -197,6 +197,38 @@ pub struct LeaveRequest {
     pub dry_run: bool,
 }
 
+/// A request to take over the buckets whose decider or home is the datacenter `name`.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TakeoverRequest {
+    pub name: String,
+    /// The datacenter of the called node takes over. If this names another one, the request is refused.
+    pub by: Option<String>,
+    /// Only this bucket.
+    pub bucket: Option<String>,
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// What a datacenter has taken over.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct DatacenterTakeover {
+    pub by: String,
+    /// The other datacenter did not respond, and may have accepted writes that have not arrived.
+    pub is_forced: bool,
+    pub buckets: Vec<BucketTakeover>,
+}
+
+/// A bucket that depended on the other datacenter.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct BucketTakeover {
+    pub name: String,
+    /// That datacenter was its home, and not only its decider.
+    pub is_home: bool,
+    /// Why the takeover is not complete.
+    pub error: Option<String>,
+}
+
 /// A snapshot, fork or window that includes lost writes. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LostHistory {

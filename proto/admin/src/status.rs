@@ -221,7 +221,7 @@ pub struct Check {
 /// A limit of the hardware, or a date that is in doubt. It changes no exit code. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Notice {
-    /// `one-disk`, `shared-drive` or `date-skipped`.
+    /// `one-disk`, `shared-drive`, `date-skipped` or `conditions-local`.
     pub id: String,
     pub datacenter: String,
     pub text: String,

@@ -306,6 +306,10 @@ pub enum Planted {
     MandateIgnored,
     /// The new holder of a mandate does not wait for the writes that the earlier holders had (`one-winner`).
     MandateBeforeWrites,
+    /// The heir of a takeover decides before the other datacenters have agreed (`one-winner`).
+    TakeoverWithoutAgreement,
+    /// The late writes of a deposed decider are merged by their stamps (`late-decisions-never-apply`).
+    LateDecisionApplies,
     /// A conditional delete wins against writes that it has not seen (`derived-follows-read`).
     MatchedDeleteIsOrdinary,
     /// A delete ends the losers of its key, also those that it has not seen (`no-quiet-loser`).
@@ -464,6 +468,8 @@ impl Planted {
         Planted::OldHomeStays,
         Planted::MandateIgnored,
         Planted::MandateBeforeWrites,
+        Planted::TakeoverWithoutAgreement,
+        Planted::LateDecisionApplies,
         Planted::MatchedDeleteIsOrdinary,
         Planted::UnseenLoserDeleted,
         Planted::OwnersMerged,

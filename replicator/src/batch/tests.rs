@@ -21,6 +21,7 @@ fn entry(incarnation: u32, sequence: u64, stamp: u64) -> LogEntry {
         mutation: Bytes::from(format!("mutation {sequence}")),
         trace: None,
         requester: None,
+        is_decided: false,
     }
 }
 

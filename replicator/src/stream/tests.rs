@@ -21,6 +21,7 @@ fn entry(sequence: u64) -> Bytes {
         mutation: Bytes::from_static(b"m"),
         trace: None,
         requester: None,
+        is_decided: false,
     };
     Bytes::from(entry.encode())
 }
@@ -120,6 +121,7 @@ fn pending_batches_are_bounded_in_bytes() {
             mutation: Bytes::from(vec![0; LOG_BATCH_SIZE_MAX]),
             trace: None,
             requester: None,
+            is_decided: false,
         };
         Bytes::from(entry.encode())
     };

@@ -31,16 +31,16 @@ pub fn all() -> Vec<Scenario> {
     ]
 }
 
-fn create(key: &str, size: usize) -> Request {
+pub(super) fn create(key: &str, size: usize) -> Request {
     put(key, size).header("if-none-match", "*")
 }
 
-async fn decider(scene: Scene<'_>, place: &str) -> String {
+pub(super) async fn decider(scene: Scene<'_>, place: &str) -> String {
     scene.json(place, "bucket show bucket").await["decider"].as_str().unwrap_or("each").to_owned()
 }
 
 /// Each kind of request races against each kind, from all of `places`.
-async fn race(scene: Scene<'_>, places: &[&str]) -> Result<()> {
+pub(super) async fn race(scene: Scene<'_>, places: &[&str]) -> Result<()> {
     for (first, second) in Creation::ALL.into_iter().flat_map(|one| Creation::ALL.map(|other| (one, other))) {
         let key = format!("{first:?}-{second:?}");
         let attempt = async |(index, place): (usize, &&str)| {
@@ -117,7 +117,7 @@ async fn conditions_during_a_cut(scene: Scene<'_>) -> Result<()> {
     for (creation, size) in Creation::ALL.into_iter().zip(10..) {
         let refused = creation.send(&scene, &scene.node("dc-b"), "bucket", "lock", Value(size)).await;
         let refused = refused.context("a request without a condition has failed")?;
-        let names_the_way_out = ["dc-a", "--conditions local"].iter().all(|text| refused.text().contains(text));
+        let names_the_way_out = ["dc takeover dc-a", "dc forget dc-a"].iter().all(|text| refused.text().contains(text));
         ensure!(refused.status == 503 && names_the_way_out, "{creation:?}: {}", refused.summary());
     }
     scene.call("dc-b", create("file", 3).header("meridian-conditions", "local"), 200).await?;

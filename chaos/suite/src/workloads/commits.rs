@@ -1,10 +1,13 @@
 //! Writers in all datacenters that commit only with conditions, as table formats do: to the next key of a log, or to
-//! the end of one object. The bucket has no setting, but its decider is moved now and then.
+//! the end of one object. The bucket has no setting, but its decider is moved now and then, and taken over if it
+//! does not respond.
 //!
-//! Of the writes that replace the same state, at most one succeeds, and that one stays (`one-winner`).
+//! Of the writes that replace the same state, at most one succeeds, and that one stays (`one-winner`). A late write of
+//! a takeover is exempt, and must be listed (`late-decisions-never-apply`).
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use anyhow::Result;
 use futures::future::LocalBoxFuture;
@@ -12,7 +15,7 @@ use serde_json::json;
 
 use super::{Client, Contents, Model, create_bucket};
 use crate::cluster::{Cluster, Node};
-use crate::history::{Call, Value};
+use crate::history::{Call, Site, Value};
 use crate::journal::check;
 use crate::requests::{Request, Response};
 use crate::snapshots::append;
@@ -66,6 +69,10 @@ pub struct Commits {
     creations: RefCell<BTreeMap<String, Vec<(Call, Value)>>>,
     /// The appends to `JOURNAL`, by the ETag that they have read.
     appends: RefCell<BTreeMap<String, Vec<Call>>>,
+    /// Each attempt at a takeover: the deposed site, and until when the others may have sent their writes to it.
+    takeovers: RefCell<Vec<(Site, Duration)>>,
+    /// The acknowledged creations that are gone at the end.
+    reverted: RefCell<BTreeSet<(String, usize)>>,
 }
 
 impl Commits {
@@ -82,11 +89,40 @@ impl Commits {
             || (Creation::ALL[client.random.index(Creation::ALL.len())], cluster.new_value(&mut client.random));
         let (one, other) = (draw(), draw());
         let attempt = async |node: &Node, (creation, value): (Creation, Value)| {
-            if let Some(response) = creation.send(cluster, node, BUCKET, &key, value).await {
-                self.creations.borrow_mut().entry(key.clone()).or_default().push((response.call, value));
-            }
+            let response = creation.send(cluster, node, BUCKET, &key, value).await?;
+            self.creations.borrow_mut().entry(key.clone()).or_default().push((response.call, value));
+            Some(response.text())
         };
-        tokio::join!(attempt(&client.node, one), attempt(&rival, other));
+        let (refusal, _) = tokio::join!(attempt(&client.node, one), attempt(&rival, other));
+        let advice = refusal.as_ref().and_then(|text| text.split("dc takeover ").nth(1)?.split(' ').next());
+        if let Some(decider) = advice.filter(|_| client.random.chance(500)) {
+            self.take_over(cluster, &client.node, decider).await;
+        }
+    }
+
+    async fn take_over(&self, cluster: &Cluster, node: &Node, decider: &str) {
+        let deposed = cluster.datacenters().iter().find(|it| it.name == decider).and_then(|it| it.site.get());
+        // The late writes in a log that was cut take effect.
+        let has_short_logs = cluster.settings.options.iter().any(|(_, key, _)| *key == "retain_bytes");
+        let Some(deposed) = deposed.filter(|_| !has_short_logs) else { return };
+        let index = self.takeovers.borrow().len();
+        self.takeovers.borrow_mut().push((deposed, Duration::MAX));
+        let outcome = cluster.command(Some(node), &format!("dc takeover {decider} --bucket {BUCKET}")).await;
+        cluster.journal.note(cluster.now(), JOURNAL, format!("{} takes over: {outcome:?}", node.machine.name));
+        cluster.journal.count(if outcome.is_ok() { "takeover of a decider" } else { "failed takeover of a decider" });
+        if outcome.as_ref().err().is_none_or(|text| text.contains("Nothing was changed")) {
+            self.takeovers.borrow_mut()[index].1 = cluster.now();
+        }
+    }
+
+    /// Whether a write must stay. The loss of a site may remove the entries that would have kept out a late write.
+    fn is_binding(&self, cluster: &Cluster, write: &Call) -> bool {
+        let may_be_late = |(deposed, until): &(Site, Duration)| {
+            write.site.is_none_or(|site| site == *deposed)
+                || write.began <= *until
+                || !cluster.losses.borrow().is_empty()
+        };
+        cluster.is_certain(write) && !self.takeovers.borrow().iter().any(may_be_late)
     }
 
     async fn append(&self, cluster: &Cluster, client: &mut Client) {
@@ -128,15 +164,17 @@ impl Model for Commits {
             let (creations, mut contents) = (self.creations.borrow().clone(), Contents::new());
             for (key, attempts) in creations {
                 let path = format!("/{BUCKET}/{key}");
-                let winners: Vec<_> = attempts.iter().filter(|(call, _)| cluster.is_certain(call)).collect();
+                let winners: Vec<_> = attempts.iter().filter(|(call, _)| self.is_binding(cluster, call)).collect();
                 check!(cluster, "one-winner", &path, winners.len() < 2, "it was created by all of {winners:?}");
                 let found = Request::s3("GET", &path).insist(cluster, node).await?.value(cluster, 0)?;
                 let is_kept = winners.iter().all(|(_, value)| found == Some(*value));
                 check!(cluster, "one-winner", &path, is_kept, "it is {found:?}, and was created by {winners:?}");
+                let gone = attempts.iter().filter(|(call, value)| cluster.is_certain(call) && found != Some(*value));
+                self.reverted.borrow_mut().extend(gone.map(|(_, value)| (key.clone(), value.0)));
                 contents.insert(path, format!("{found:?}"));
             }
             for (etag, attempts) in self.appends.borrow().iter() {
-                let winners: Vec<_> = attempts.iter().filter(|call| cluster.is_certain(call)).collect();
+                let winners: Vec<_> = attempts.iter().filter(|call| self.is_binding(cluster, call)).collect();
                 check!(cluster, "one-winner", JOURNAL, winners.len() < 2, "{etag} was replaced by all of {winners:?}");
             }
             // These change nothing, but succeed only where a mandate is.
@@ -145,6 +183,26 @@ impl Model for Commits {
                 request.insist(cluster, node).await?;
             }
             Ok(contents)
+        })
+    }
+
+    fn conclude<'m>(&'m self, cluster: &'m Cluster) -> LocalBoxFuture<'m, Result<()>> {
+        Box::pin(async move {
+            let reverted = self.reverted.take();
+            // A record goes with its datacenter.
+            if reverted.is_empty() || !cluster.losses.borrow().is_empty() || cluster.has_shrunk.get() {
+                return Ok(());
+            }
+            let line = format!("replication conflicts --bucket {BUCKET}");
+            let listed = cluster.command_json(&cluster.nodes()[0], &line).await;
+            for (key, size) in reverted {
+                let mut rows = listed.as_array().into_iter().flatten();
+                let (is_listed, path) =
+                    (rows.any(|it| it["key"] == key && it["lost_size"] == size), format!("/{BUCKET}/{key}"));
+                check!(cluster, "late-decisions-never-apply", &path, is_listed, "{size} is gone, and is not listed");
+                cluster.journal.count("late decision");
+            }
+            Ok(())
         })
     }
 }

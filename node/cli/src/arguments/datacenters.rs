@@ -17,6 +17,10 @@ pub enum DatacenterCommand {
     Add(AddDatacenterArgs),
     /// Remove a datacenter. The command ends when all data of this datacenter is stored in other datacenters.
     Remove(RemoveDatacenterArgs),
+    /// Let another datacenter decide the conditional writes of a datacenter, and be the home of its buckets. If it does
+    /// not respond, the conditional writes that only it has decided are reverted when it returns. All other datacenters
+    /// must be reachable.
+    Takeover(TakeoverArgs),
     /// Give up a datacenter that will never return. Writes that reached any other datacenter are kept, and the command
     /// lists the writes that were lost. Every other datacenter must confirm that it can't reach the lost one.
     Forget(ForgetDatacenterArgs),
@@ -83,6 +87,21 @@ pub struct RemoveDatacenterArgs {
     pub cancel: bool,
     /// Change nothing, and show what is not stored elsewhere yet, and what the cluster would no longer survive.
     #[arg(long, conflicts_with = "cancel")]
+    pub dry_run: bool,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct TakeoverArgs {
+    /// The name of the present decider or home.
+    pub name: String,
+    /// The datacenter that takes over. Default: the one whose node the command reaches.
+    #[arg(long, value_name = "DATACENTER")]
+    pub by: Option<String>,
+    /// Take over only this bucket.
+    #[arg(long)]
+    pub bucket: Option<String>,
+    /// Change nothing, and list the buckets.
+    #[arg(long)]
     pub dry_run: bool,
 }
 

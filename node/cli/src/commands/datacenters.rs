@@ -30,6 +30,7 @@ pub async fn datacenter(connection: &ConnectionArgs, command: &DatacenterCommand
         DatacenterCommand::List => list(connection).await,
         DatacenterCommand::Add(args) => add(connection, args).await,
         DatacenterCommand::Remove(args) => leaving_datacenters::remove(connection, args).await,
+        DatacenterCommand::Takeover(args) => super::takeover::take_over(connection, args).await,
         DatacenterCommand::Forget(args) => leaving_datacenters::forget(connection, args).await,
         DatacenterCommand::LostWrites { name } => {
             super::leaving_datacenters::lost_writes::lost_writes(connection, name).await

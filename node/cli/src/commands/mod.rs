@@ -28,6 +28,7 @@ mod secrets;
 pub(crate) mod snapshots;
 pub(crate) mod sso;
 mod stopping;
+mod takeover;
 mod tls;
 mod usage;
 mod user;

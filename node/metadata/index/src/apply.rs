@@ -30,6 +30,7 @@ mod reclaim;
 mod restores;
 pub(crate) mod stable;
 mod supersede;
+mod takeovers;
 mod uploads;
 mod usage;
 mod users;
@@ -72,6 +73,7 @@ pub(crate) fn apply(
         horizon,
         trace: None,
         requester: None,
+        is_decided: false,
         logged: None,
     };
     let response = match command {
@@ -156,6 +158,8 @@ struct Apply<'v, 'b> {
     /// The trace context of the proposal that is being applied.
     trace: Option<TraceContext>,
     requester: Option<Box<meridian_replicator::Requester>>,
+    /// Whether that proposal needs a mandate.
+    is_decided: bool,
     /// The stamp of the log entry that is being applied, and its role in history. `None` in copies and corrections.
     logged: Option<(Stamp, Role)>,
 }
@@ -203,6 +207,7 @@ impl Apply<'_, '_> {
             mutation,
             trace: self.trace,
             requester: self.requester.clone(),
+            is_decided: self.is_decided,
         };
         let encoded = entry.encode();
         debug_assert!(encoded.len() <= LOG_ENTRY_SIZE_MAX, "accepted-fits-everywhere");

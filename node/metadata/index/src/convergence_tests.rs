@@ -178,6 +178,7 @@ impl World {
             }
             ForeignOutcome::Ignored(cursor) => assert_eq!((cursor, follows), (before, false), "seed {}", self.seed),
             ForeignOutcome::Rejected { reason, .. } => panic!("seed {}: {reason}", self.seed),
+            ForeignOutcome::Late { .. } => panic!("seed {}: held back without a takeover", self.seed),
         }
     }
 

@@ -3,11 +3,13 @@
 //! The catalog names the *decider*, where requests are sent. In each partition, one datacenter holds the bucket's
 //! *mandate*, and only there `apply` accepts conditional writes.
 //!
-//! Invariant (`one-winner`): a mandate leaves a datacenter only through an entry of its own log, or when that
-//! datacenter is forgotten. So the next holder has all writes that were decided before.
+//! Invariant (`one-winner`): a mandate leaves a datacenter only through an entry of its own log, by a takeover, or when
+//! that datacenter is forgotten. So the next holder has all writes that were decided before and will take effect.
 
 pub(crate) mod askers;
+pub(crate) mod takeovers;
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use meridian_replicator::CursorVector;
@@ -15,6 +17,7 @@ use meridian_types::{BucketId, DatacenterId, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::buckets::row::{BucketRow, DocumentKind, SettingChange, SettingName};
+use crate::deciders::takeovers::Takeover;
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::KvRead;
@@ -40,6 +43,18 @@ impl Sites {
 
     pub fn is_member(&self, datacenter: DatacenterId) -> bool {
         self.0.get(&datacenter) == Some(&DatacenterState::Member)
+    }
+
+    /// The datacenters that have been neither given up nor forgotten.
+    pub fn accepted(&self) -> impl Iterator<Item = DatacenterId> + '_ {
+        self.0.iter().filter(|(_, state)| state.is_accepted()).map(|(id, _)| *id)
+    }
+
+    /// The state after the datacenters that were given up have been forgotten.
+    #[must_use]
+    pub fn without_lost(mut self) -> Self {
+        self.0.values_mut().filter(|state| !state.is_accepted()).for_each(|state| *state = DatacenterState::Forgotten);
+        self
     }
 
     fn first(&self, is_wanted: impl Fn(DatacenterState) -> bool) -> Option<DatacenterId> {
@@ -133,11 +148,35 @@ pub struct HandOver {
 /// The last handover of a bucket's mandate in a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mandate {
-    /// The stamp of its log entry. Each handover has seen the one before, so the greatest stamp is the last.
+    /// The stamp of its log entry. Between two takeovers, each handover has seen the one before.
     pub given: Stamp,
     pub to: DatacenterId,
     /// What the earlier holders had applied. `to` decides nothing before it has applied the same.
     pub needs: CursorVector,
+    pub takeover: Option<Box<Takeover>>,
+}
+
+impl Mandate {
+    /// Merges the row of another datacenter. The result does not depend on the order of arrival.
+    pub(crate) fn joined(mut self, other: &Self) -> Self {
+        let began = |mandate: &Self| mandate.takeover.as_ref().map(|takeover| takeover.began);
+        match began(&self).cmp(&began(other)) {
+            Ordering::Greater => return self,
+            Ordering::Less => return other.clone(),
+            Ordering::Equal => {}
+        }
+        (self.given, self.to) = (self.given, self.to).max((other.given, other.to));
+        self.needs = self.needs.iter().chain(other.needs.iter()).collect();
+        if let Some((own, other)) = self.takeover.as_mut().zip(other.takeover.as_ref()) {
+            own.join(other);
+        }
+        self
+    }
+
+    /// Whether a takeover waits for the agreement of this datacenter.
+    pub fn awaits(&self, datacenter: DatacenterId) -> bool {
+        self.takeover.as_ref().is_some_and(|takeover| takeover.awaited.contains(&datacenter))
+    }
 }
 
 row!(Mandate, MandateRow);
@@ -146,11 +185,12 @@ pub(crate) fn mandate(kv: &dyn KvRead, bucket: BucketId) -> Result<Option<Mandat
     read(kv, &keys::mandate(bucket))
 }
 
-/// The buckets whose mandate in this partition was last handed to `holder`.
-pub(crate) fn handed_to(kv: &dyn KvRead, holder: DatacenterId) -> Result<Vec<BucketId>, IndexError> {
+/// The buckets whose mandate in this partition was last handed to `datacenter`, or awaits its agreement.
+pub(crate) fn concerning(kv: &dyn KvRead, datacenter: DatacenterId) -> Result<Vec<BucketId>, IndexError> {
     collect(kv, keys::MANDATES, &keys::successor(keys::MANDATES.to_vec()), usize::MAX, |key, value| {
         let bucket = keys::parse_bucket_row(key).ok_or_else(|| IndexError::key(key))?;
-        Ok((decode::<Mandate>(key, value)?.to == holder).then_some(bucket))
+        let mandate: Mandate = decode(key, value)?;
+        Ok((mandate.to == datacenter || mandate.awaits(datacenter)).then_some(bucket))
     })
 }
 

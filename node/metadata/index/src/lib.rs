@@ -91,6 +91,7 @@ pub use comparison::{
 pub use conflicts::{ConflictRow, LostWrite};
 pub use creations::Creation;
 pub use deciders::askers::{AskerRun, FOLLOW_AFTER_MS, is_only_writer};
+pub use deciders::takeovers::{LateWrite, Takeover, TakeoverOperation};
 pub use deciders::{Decided, HandOver, Mandate, Sites, Succession};
 pub use drives::row::DriveStep;
 pub use drives::{DriveRow, drives};

@@ -96,6 +96,7 @@ impl Operation {
             | Self::Restore(_)
             | Self::Hold(_)
             | Self::HandOver(_)
+            | Self::Takeover(_)
             | Self::Catalog(_) => Ok(()),
         }
     }

@@ -150,6 +150,7 @@ fn remote_batch(timestamp: Timestamp) -> Batch {
         mutation: Mutation::Object { bucket: bucket(), key, mode: VersionMode::Null, kind }.encode(),
         trace: None,
         requester: None,
+        is_decided: false,
     };
     let entries = vec![Bytes::from(entry.encode())];
     Batch { source: datacenter(2), after: LogPosition::start(datacenter(2)), entries, closed: timestamp }

@@ -175,7 +175,16 @@ fn log_append() -> Run {
         let (incarnation, sequence) = (Incarnation(0), Sequence(1 << 20 | number));
         let cursors = [].into_iter().collect();
         let (stamp, mutation) = (stamp(number), mutation.clone());
-        let entry = LogEntry { stamp, incarnation, sequence, cursors, mutation, trace: None, requester: None };
+        let entry = LogEntry {
+            stamp,
+            incarnation,
+            sequence,
+            cursors,
+            mutation,
+            trace: None,
+            requester: None,
+            is_decided: false,
+        };
         let encoded = entry.encode();
         hash = entry.position_after(hash, &encoded).hash;
         assert_eq!(LogEntry::decode(&encoded).expect("what was encoded").sequence, sequence);

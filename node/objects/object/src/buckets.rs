@@ -19,6 +19,7 @@ pub(crate) mod remotes;
 pub(crate) mod retainer;
 mod reviews;
 mod set_aside;
+pub(crate) mod succession;
 pub(crate) mod takeover;
 pub(crate) mod vdisks;
 pub(crate) mod write_freezing;

@@ -29,6 +29,7 @@ pub use buckets::past_names::check_new_name;
 pub use buckets::remotes::RemoteStores;
 pub use buckets::remotes::RemoteUsers;
 pub use buckets::retainer::{BucketEvent, Retainer};
+pub use buckets::succession::{Succeeded, SucceededIn};
 pub use buckets::write_freezing::{freeze_bucket, write_freeze_outcome};
 pub use buckets::{Buckets, CreateBucketOutcome};
 pub use checksum::{BodyFinish, Hasher, computed_checksum};

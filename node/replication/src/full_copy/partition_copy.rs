@@ -242,6 +242,7 @@ impl Copying {
                 Ok(ForeignOutcome::Applied(_)) => {}
                 Ok(ForeignOutcome::Ignored(_)) => return Err("this datacenter's log has changed meanwhile".to_owned()),
                 Ok(ForeignOutcome::Rejected { reason, .. }) => return Err(reason),
+                Ok(ForeignOutcome::Late { .. }) => return Err("this datacenter's own log was held back".to_owned()),
                 Err(error) => return Err(error.to_string()),
             }
         }

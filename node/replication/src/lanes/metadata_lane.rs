@@ -38,7 +38,7 @@ use meridian_workers::{Health, Workers};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::booting::PeerReports;
-use crate::lanes::Lanes;
+use crate::lanes::{Lanes, late_writes};
 use crate::peers::{
     ClockOffset, LaneState, RELAY_WAIT, STANDSTILL_MAX, Source, Way, cursor_message, open_batch, request_id_of,
 };
@@ -348,11 +348,7 @@ impl MetadataLane {
         let (_, pulled_at) = self.calls[&partition];
         Box::pin(async move {
             let arrivals = lanes.arrival_traces.begin(partition, &batch);
-            let proposal = lanes.local.apply_batch(partition, batch);
-            let applied = lanes.peers.log_fences().admit((source.id(), partition), pulled_at, proposal).await;
-            let applied = applied.unwrap_or_else(|| {
-                Err(MetaError::Unavailable { partition, reason: "the source is recovering its log".to_owned() })
-            });
+            let applied = late_writes::apply(&lanes, partition, batch, pulled_at).await;
             match &applied {
                 Ok(ForeignOutcome::Applied(_)) => arrivals.applied(&lanes, &source, &workers),
                 _ => arrivals.failed("the batch was not applied"),
@@ -362,6 +358,10 @@ impl MetadataLane {
                     Event::Applied { number, cursor }
                 }
                 Ok(ForeignOutcome::Rejected { reason, .. }) => Event::Rejected { number, reason },
+                Ok(ForeignOutcome::Late { .. }) => {
+                    let reason = "it has late writes, which the decider after a takeover must receive first".to_owned();
+                    Event::ApplyFailed { number, reason }
+                }
                 Err(MetaError::NotInForce(refusal)) => Event::Rejected { number, reason: refusal.to_string() },
                 Err(MetaError::Skewed { ahead_ms }) => Event::Skewed { number, ahead_ms },
                 Err(error) => Event::ApplyFailed { number, reason: error.to_string() },

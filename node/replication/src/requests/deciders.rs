@@ -83,8 +83,7 @@ async fn active_bucket(local: &Local, id: &[u8]) -> Result<Option<BucketRow>, St
 }
 
 fn sites(local: &Local, peers: &Peers) -> Result<Sites, Status> {
-    let catalog = local.meta.local_view(PartitionId::CATALOG).map_err(unavailable)?;
-    Sites::read(&catalog, peers.sources().ids().into_iter().chain([local.own()])).map_err(unavailable)
+    local.sites(peers.sources().ids()).map_err(unavailable)
 }
 
 fn unavailable(error: impl std::fmt::Display) -> Status {

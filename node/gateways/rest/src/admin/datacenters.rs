@@ -3,17 +3,19 @@
 use axum::Json;
 use axum::http::StatusCode;
 use meridian_admin_api::{
-    AddedDatacenter, DatacenterEntry, DatacenterListing, DepartureProgress, DepartureRequest, FallBackPage,
-    LeaveRequest, LeavingDatacenter, LostWritePage,
+    AddedDatacenter, BucketTakeover, DatacenterEntry, DatacenterListing, DatacenterTakeover, DepartureProgress,
+    DepartureRequest, FallBackPage, LeaveRequest, LeavingDatacenter, LostWritePage, TakeoverRequest,
 };
 
 use super::AdminState;
+use super::buckets::bucket_named;
 use super::handlers::{Refusal, Reply, Sent, routes};
 use super::nodes::changed;
 use super::vdisks::owned_by;
 
 routes! {
     datacenters add_datacenter leave_datacenter give_up_datacenter lost_writes fall_back forget_datacenter
+    take_over_datacenter
 }
 
 async fn datacenters(state: AdminState) -> Reply<Vec<DatacenterListing>> {
@@ -37,6 +39,21 @@ async fn leave_datacenter(state: AdminState, request: Sent<LeaveRequest>) -> Rep
         return Err(Refusal::new(StatusCode::CONFLICT, reason));
     }
     changed(state.replication.datacenters.leave_datacenter(&request).await)
+}
+
+async fn take_over_datacenter(state: AdminState, request: Sent<TakeoverRequest>) -> Reply<DatacenterTakeover> {
+    let (request, by) = (request.read()?, state.objects.rows().region().to_string());
+    if let Some(other) = request.by.filter(|named| *named != by) {
+        return Err(Refusal::bad_request(format!("send the takeover to a node of {other}")));
+    }
+    let only = request.bucket.as_deref().map(bucket_named).transpose()?;
+    let done = state.objects.buckets().succeed(&request.name, only.as_ref(), request.dry_run).await?;
+    let buckets = done.buckets.into_iter().map(|bucket| BucketTakeover {
+        name: bucket.name.to_string(),
+        is_home: bucket.is_home,
+        error: bucket.error.map(|error| error.to_string()),
+    });
+    Ok(Json(DatacenterTakeover { by, is_forced: done.is_forced, buckets: buckets.collect() }))
 }
 
 async fn give_up_datacenter(state: AdminState, request: Sent<DepartureRequest>) -> Reply<DepartureProgress> {

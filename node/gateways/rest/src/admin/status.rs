@@ -1,6 +1,7 @@
 //! The state of the responding node and of its datacenter, for `meridian status`.
 
 mod checks;
+mod conditions;
 mod conflicts;
 mod names;
 mod site;
@@ -109,6 +110,7 @@ pub(super) async fn examined(state: &AdminState, depth: Depth) -> Status {
     if replication.datacenters.iter().any(|it| it.name == status.datacenter && it.conflicts > 0) {
         checks.extend(tokio::time::timeout(VDISKS_WAIT, conflicts::unreviewed(&state.objects)).await.ok().flatten());
     }
+    notices.extend(conditions::decided_locally(&state.objects));
     let mut reported = Vec::new();
     for other in replication.datacenters.iter().filter(|other| other.name != status.datacenter) {
         let mut site = sites.remove(&other.name).unwrap_or_default();

@@ -33,8 +33,10 @@ pub(super) fn admit(
 fn has_applied(apply: &Apply<'_, '_>, succession: &Succession, mandate: &Mandate) -> bool {
     let is_awaited = |origin| origin != apply.datacenter() && !succession.forgotten.contains(&origin);
     let mut awaited = mandate.needs.iter().filter(|(origin, _)| is_awaited(*origin));
-    awaited.all(|(origin, position)| apply.state.cursors.get(origin) >= position)
-        || Planted::MandateBeforeWrites.is_enabled()
+    let is_agreed = mandate.takeover.as_ref().is_none_or(|it| it.missing(&succession.forgotten).next().is_none());
+    (awaited.all(|(origin, position)| apply.state.cursors.get(origin) >= position)
+        || Planted::MandateBeforeWrites.is_enabled())
+        && (is_agreed || Planted::TakeoverWithoutAgreement.is_enabled())
 }
 
 fn note_asker(
@@ -53,7 +55,9 @@ fn note_asker(
 pub(super) fn hand_over(apply: &mut Apply<'_, '_>, stamp: Stamp, change: HandOver) -> Result<Outcome, MachineError> {
     let HandOver { succession, to } = change;
     let (bucket, known) = (succession.bucket, mandate(apply.view, succession.bucket)?);
-    if succession.holder(known.as_ref()) != apply.datacenter() {
+    let takeover = known.as_ref().and_then(|known| known.takeover.clone());
+    // A deposed datacenter would judge by its late writes.
+    if succession.holder(known.as_ref()) != apply.datacenter() || takeover.as_ref().is_some_and(|it| it.excludes(to)) {
         return Ok(Outcome::Refused(Refusal::NoMandate));
     }
     // A rename has passed its condition, and the removal of its old name is not logged yet.
@@ -64,16 +68,27 @@ pub(super) fn hand_over(apply: &mut Apply<'_, '_>, stamp: Stamp, change: HandOve
     let earlier = known.iter().flat_map(|known| known.needs.iter());
     let needs =
         earlier.chain(apply.state.cursors.iter()).chain([(apply.datacenter(), apply.next_position())]).collect();
-    let mandate = Mandate { given: stamp, to, needs };
-    apply.append_log(stamp, Mutation::HandedOver { bucket, mandate: mandate.clone() }.encode());
-    place_mandate(apply, bucket, &mandate)?;
+    log_mandate(apply, stamp, bucket, Mandate { given: stamp, to, needs, takeover })?;
     note_asker(apply, stamp, bucket, to)?;
     Ok(Outcome::HandedOver)
 }
 
-/// Merges a handover of any datacenter.
+pub(super) fn log_mandate(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    bucket: BucketId,
+    mandate: Mandate,
+) -> Result<(), MachineError> {
+    place_mandate(apply, bucket, &mandate)?;
+    apply.append_log(stamp, Mutation::HandedOver { bucket, mandate }.encode());
+    Ok(())
+}
+
+/// Merges the row of any datacenter.
 pub(super) fn place_mandate(apply: &mut Apply<'_, '_>, bucket: BucketId, new: &Mandate) -> Result<(), MachineError> {
-    if mandate(apply.view, bucket)?.is_none_or(|known| known.given < new.given) {
+    let known = mandate(apply.view, bucket)?;
+    let new = known.clone().map_or_else(|| new.clone(), |known| known.joined(new));
+    if known.as_ref() != Some(&new) {
         let changes = mandate_changes(apply.view)? + 1;
         apply.view.put(keys::mandate(bucket), new.to_record());
         apply.view.put(keys::MANDATE_CHANGES.to_vec(), changes.to_be_bytes().to_vec());

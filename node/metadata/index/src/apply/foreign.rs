@@ -9,7 +9,8 @@
 //! Invariants:
 //! - The cursor (the position up to which the log has been applied), the stored log entries and the merged rows are
 //!   written atomically.
-//! - A batch changes nothing if it does not begin at the cursor, or if one of its entries cannot be applied.
+//! - A batch changes nothing if it does not begin at the cursor, or if one of its entries cannot be applied or
+//!   must wait (`late-decisions-never-apply`).
 
 use bytes::Bytes;
 use meridian_replicator::{Batch, CheckedBatch, Cursor, LogEntry, LogHead, OriginCursor, check_batch};
@@ -18,7 +19,7 @@ use meridian_types::{BucketId, EntryHash, ObjectKey, Planted, Stamp, Timestamp};
 use crate::apply::derived::{place_derived, place_stranded};
 use crate::apply::machine::MachineError;
 use crate::apply::moves::{self, is_end_of_move};
-use crate::apply::{Apply, buckets, fall_backs, holds, uploads, write_freezes};
+use crate::apply::{Apply, buckets, fall_backs, holds, takeovers, uploads, write_freezes};
 use crate::buckets::row::StoredBucket;
 use crate::command::ForeignOutcome;
 use crate::history::row::Role;
@@ -56,6 +57,9 @@ pub(super) fn remote(apply: &mut Apply<'_, '_>, batch: &Batch) -> Result<Foreign
                 return Ok(ForeignOutcome::Rejected { cursor, reason });
             }
         }
+    }
+    if !is_own && let Some(late) = takeovers::late_in(apply, entries.iter().map(|it| &it.0).zip(&mutations))? {
+        return Ok(late);
     }
     // This deliberate bug, which the simulation must find, saves the cursor before the rows, so that a crash
     // between the two loses a row.
@@ -180,7 +184,7 @@ fn remote_mutation(apply: &Apply<'_, '_>, entry: &LogEntry) -> Result<Mutation, 
         }
         Mutation::Table(row) if row.updated() != entry.stamp => Err(stamped_otherwise(row.updated())),
         Mutation::Table(row) if !row.is_valid() => Err(format!("the row of {:?} is invalid", row.in_words())),
-        Mutation::HandedOver { mandate, .. } if mandate.given != entry.stamp => Err(stamped_otherwise(mandate.given)),
+        Mutation::HandedOver { mandate, .. } if mandate.given > entry.stamp => Err(stamped_otherwise(mandate.given)),
         Mutation::Bucket(_) | Mutation::Table(_) | Mutation::Holds(_) | Mutation::HandedOver { .. } => Ok(mutation),
     }
 }

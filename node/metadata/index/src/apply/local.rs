@@ -44,7 +44,7 @@ pub(super) fn local(apply: &mut Apply<'_, '_>, proposals: Vec<Proposal>) -> Resu
 fn propose(apply: &mut Apply<'_, '_>, proposal: Proposal) -> Result<Outcome, MachineError> {
     let is_for_catalog = proposal.is_for_catalog();
     let Proposal { request, stamp, operation, trace, requester, retry_above, pass, write_freeze, decided } = proposal;
-    (apply.trace, apply.requester) = (trace, requester);
+    (apply.trace, apply.requester, apply.is_decided) = (trace, requester, decided.is_some());
     // retry-under-request-id: a retry must not be applied again if its first attempt was applied.
     if let Some(outcome) = remembered(apply, &keys::request(request))? {
         return Ok(outcome);

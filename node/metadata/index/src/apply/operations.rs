@@ -6,7 +6,8 @@ use crate::apply::machine::MachineError;
 use crate::apply::objects::{self, New, Source};
 use crate::apply::uploads::{self, Choice};
 use crate::apply::{
-    Apply, buckets, deciders, derived, drives, edits, fall_backs, forks, holds, imports, moves, restores, users, vdisks,
+    Apply, buckets, deciders, derived, drives, edits, fall_backs, forks, holds, imports, moves, restores, takeovers,
+    users, vdisks,
 };
 use crate::log::mutations::Mutation;
 use crate::reservations::reserve;
@@ -39,6 +40,7 @@ pub(super) fn operation(
         Operation::Hold(operation) => holds::hold(apply, stamp, *operation),
         Operation::Catalog(operation) => catalog_operation(apply, stamp, operation),
         Operation::HandOver(change) => deciders::hand_over(apply, stamp, *change),
+        Operation::Takeover(operation) => takeovers::step(apply, stamp, *operation),
     }
 }
 

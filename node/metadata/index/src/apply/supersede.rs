@@ -15,6 +15,7 @@ use meridian_types::{BucketId, ObjectKey, Stamp, UploadId};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
+use crate::apply::takeovers::has_deposed;
 use crate::apply::usage::size_of;
 use crate::ids::VersionId;
 use crate::keys;
@@ -72,8 +73,8 @@ impl Apply<'_, '_> {
             (Merge::Existing { .. }, None) => unreachable!("a missing row can't win a merge"),
         };
         // Without a lock, only null versions can conflict. A version with its own id is removed only by a client that
-        // names that id, so no write is lost.
-        if concurrent && winner.version == VersionId::Null {
+        // names that id, so no write is lost, or by the heir of a takeover.
+        if concurrent && (winner.version == VersionId::Null || has_deposed(self, bucket, loser.stamp.datacenter)?) {
             self.record_loser(bucket, key, winner.stamp, &loser)?;
         }
         // The loser is queued under the greater of the two stamps. Usually that is the winner's stamp. But an imported

@@ -24,6 +24,7 @@ mod reclaim;
 mod remote_stores;
 mod sizes;
 mod stable;
+mod takeovers;
 mod transitions;
 mod uploads;
 mod users;

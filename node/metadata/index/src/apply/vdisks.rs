@@ -132,6 +132,7 @@ impl Operation {
             }
             // These remove only rows whose bytes are lost, and markers that hide nothing.
             Self::Recovery(RecoveryOperation::FallBack { .. }) | Self::Fork(_) => None,
+            Self::Takeover(step) => Some(step.bucket()),
             Self::Recovery(RecoveryOperation::ReviewConflicts { .. }) => None,
             // A client's DeleteBucket has a write freeze, which no disk allows.
             Self::Bucket(BucketOperation::Create { .. } | BucketOperation::Delete { .. }) => None,

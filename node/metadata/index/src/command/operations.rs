@@ -8,6 +8,7 @@ use crate::buckets::forks::operations::ForkOperation;
 use crate::buckets::operations::BucketOperation;
 use crate::buckets::vdisks::operations::VdiskOperation;
 use crate::deciders::HandOver;
+use crate::deciders::takeovers::TakeoverOperation;
 use crate::holds::operations::HoldOperation;
 use crate::objects::imports::ImportOperation;
 use crate::objects::operations::{Condition, ObjectOperation};
@@ -40,6 +41,7 @@ pub enum Operation {
     Hold(Box<HoldOperation>),
     Catalog(CatalogOperation),
     HandOver(#[serde(serialize_with = "VariantSince::<2>::serialize")] Box<HandOver>),
+    Takeover(#[serde(serialize_with = "VariantSince::<2>::serialize")] Box<TakeoverOperation>),
 }
 
 macro_rules! subjects {
@@ -64,7 +66,8 @@ subjects!(
     Bucket(BucketOperation),
     Hold(HoldOperation),
     Catalog(CatalogOperation),
-    HandOver(HandOver)
+    HandOver(HandOver),
+    Takeover(TakeoverOperation)
 );
 
 impl Operation {
@@ -133,7 +136,8 @@ impl Operation {
             | Self::Import(_)
             | Self::Drive { .. }
             | Self::Recovery(_)
-            | Self::HandOver(_) => false,
+            | Self::HandOver(_)
+            | Self::Takeover(_) => false,
             Self::Restore(operation) => matches!(**operation, RestoreOperation::Job(_)),
             Self::Fork(operation) => matches!(**operation, ForkOperation::Create { .. }),
             Self::Vdisk(operation) => matches!(**operation, VdiskOperation::Create { .. }),

@@ -10,7 +10,7 @@ use crate::objects::operations::ObjectOutcome;
 use crate::renames::operations::MoveOutcome;
 use crate::restores::operations::RestoreOutcome;
 use crate::uploads::operations::UploadOutcome;
-use crate::{CopyRow, DatacenterRefusal, HoldRefusal, KmsKeyRefusal, RowRefusal, UserRefusal};
+use crate::{CopyRow, DatacenterRefusal, HoldRefusal, KmsKeyRefusal, LateWrite, RowRefusal, UserRefusal};
 
 /// The result of `apply`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -124,5 +124,12 @@ pub enum ForeignOutcome {
     Rejected {
         cursor: Cursor,
         reason: String,
+    },
+    /// Nothing was applied, because these writes must be made to lose first (`late-decisions-never-apply`). `first` is
+    /// the number of entries before the first of them.
+    Late {
+        #[serde(serialize_with = "VariantSince::<2>::serialize")]
+        first: u32,
+        writes: Vec<LateWrite>,
     },
 }

@@ -96,7 +96,8 @@ pub enum Mutation {
     Holds(Vec<HoldRow>),
 
     Table(TableRow),
-    /// Gives the mandate of a bucket in this partition to another datacenter (`one-winner`).
+    /// Gives the mandate of a bucket in this partition to another datacenter (`one-winner`), or is a step of its
+    /// takeover.
     HandedOver {
         #[serde(serialize_with = "VariantSince::<2>::serialize")]
         bucket: BucketId,
@@ -127,6 +128,25 @@ impl Mutation {
     /// Whether the mutation belongs to the catalog's log rather than to a partition's.
     pub(crate) fn is_for_catalog(&self) -> bool {
         matches!(self, Self::Bucket(_) | Self::Holds(_) | Self::Table(_))
+    }
+
+    /// The bucket, if the mutation is of a kind that a conditional request logs.
+    pub(crate) fn written_bucket(&self) -> Option<BucketId> {
+        match self {
+            Self::Object { bucket, .. }
+            | Self::Removed { bucket, .. }
+            | Self::Derived { bucket, .. }
+            | Self::Imported { bucket, .. }
+            | Self::Renamed { bucket, .. }
+            | Self::Copied { bucket, .. } => Some(*bucket),
+            Self::Annotated { .. }
+            | Self::Moved { .. }
+            | Self::Stranded { .. }
+            | Self::Bucket(_)
+            | Self::Holds(_)
+            | Self::Table(_)
+            | Self::HandedOver { .. } => None,
+        }
     }
 
     /// Whether an encoded mutation writes an object or a delete marker. Such a row stays until it is superseded.

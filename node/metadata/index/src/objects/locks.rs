@@ -82,6 +82,12 @@ impl Guards {
         self.add(&Guard { changed: stamp, locked_at, until_unix_ms, hold, governance });
     }
 
+    /// Records a lock that ends with the millisecond of its stamp, and that clients never see.
+    pub(crate) fn record_instant(&mut self, stamp: Stamp, origin: OriginCursor) {
+        let (until_unix_ms, none) = (stamp.timestamp.unix_ms() + 1, Claim::NONE);
+        self.add(&Guard { changed: stamp, locked_at: origin, until_unix_ms, hold: none, governance: none });
+    }
+
     pub(crate) fn join(&mut self, other: &Guards) {
         other.0.iter().for_each(|guard| self.add(guard));
     }

@@ -227,7 +227,7 @@ queries! { kv;
     };
 
     195 Lookup MandateOf { bucket: BucketId } -> Option<crate::Mandate> = deciders::mandate(kv, *bucket);
-    196 Range MandatesHandedTo { holder: DatacenterId } -> Vec<BucketId> = deciders::handed_to(kv, *holder);
+    196 Range MandatesConcerning { datacenter: DatacenterId } -> Vec<BucketId> = deciders::concerning(kv, *datacenter);
     197 Lookup MandateChanges {} -> u64 = deciders::mandate_changes(kv);
     198 Lookup AskerRunOf { bucket: BucketId } -> Option<crate::AskerRun> =
         crate::record::read(kv, &keys::asker_run(*bucket));

@@ -1,8 +1,8 @@
 //! The datacenter that decides the conditional writes of a bucket: its setting, and the workers that move it
 //! (docs/design/conditions.md).
 //!
-//! Invariant: only the decider names the next one. The setting says where the mandates should be, and the datacenters
-//! that hold them follow it.
+//! Invariant: only the decider names the next one, except in a takeover. The setting says where the mandates should be,
+//! and the datacenters that hold them follow it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,11 +10,14 @@ use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
 use meridian_boxed::boxed;
-use meridian_env::Backoff;
+use meridian_env::{Backoff, entropy};
 use meridian_index::query::{self, Query};
-use meridian_index::{BucketRow, Capability, DocumentKind, FOLLOW_AFTER_MS, Having, SettingChange, queries};
-use meridian_rows::{ObjectError, WrittenPositions, hand_over, index_error, meta_error, move_decider, require};
-use meridian_types::{BucketId, BucketName, DatacenterId, FeatureLevel, ObjectKey, PartitionId};
+use meridian_index::{
+    BucketRow, Capability, Decided, DocumentKind, Draft, FOLLOW_AFTER_MS, HandOver, Having, Mandate, SettingChange,
+    Succession, TakeoverOperation, queries,
+};
+use meridian_rows::{ObjectError, WrittenPositions, index_error, meta_error, move_decider, require};
+use meridian_types::{BucketId, BucketName, DatacenterId, FeatureLevel, ObjectKey, PartitionId, Timestamp};
 use meridian_workers::{Next, WorkError, Worker};
 use tokio::time::{Instant, sleep};
 
@@ -33,6 +36,16 @@ impl Buckets {
     /// The name of the datacenter that decides. `None` if each decides for itself, or if the catalog can't be read.
     pub fn decider_name(&self, bucket: &BucketRow) -> Option<String> {
         self.rows.decider_of(bucket).ok()?.map(|decider| self.rows.name_of(decider))
+    }
+
+    /// The buckets that have `--conditions local` and no home.
+    ///
+    /// # Errors
+    /// `Unavailable` while this node has no replica of the catalog.
+    pub fn with_local_conditions(&self) -> Result<Vec<BucketName>, ObjectError> {
+        let (catalog, local) = (self.rows.local_view(PartitionId::CATALOG)?, DocumentKind::LocalConditions);
+        let rows = queries::buckets_with(&catalog, &[Having::Document(local)]).map_err(index_error)?;
+        Ok(rows.into_iter().filter(|row| row.settings.home.is_none()).map(|row| row.name).collect())
     }
 
     /// The other datacenter to which a conditional write should be sent with its bytes. Bytes that must stay in certain
@@ -88,14 +101,22 @@ impl Buckets {
         self.bucket_row_linearizable(name).await
     }
 
-    async fn name_decider(&self, row: &BucketRow, from: DatacenterId, to: DatacenterId) -> Result<(), ObjectError> {
+    pub(super) async fn name_decider(
+        &self,
+        row: &BucketRow,
+        from: DatacenterId,
+        to: DatacenterId,
+    ) -> Result<(), ObjectError> {
         let is_moved = match from {
             _ if from == to => return Ok(()),
             _ if from == self.rows.datacenter() => {
                 move_decider(self.rows.meta(), row, to, false).await.map_err(meta_error)?
             }
             _ => self.rows.others().move_decider(from, row.id, to, false).await.map_err(|error| {
-                ObjectError::unavailable(format!("only the present decider can name another one, and {error}"))
+                ObjectError::unavailable(format!(
+                    "only the present decider can name another one, and {error}; if it stays away, use \
+                     `meridian dc takeover`"
+                ))
             })?,
         };
         let deadline = Instant::now() + ARRIVAL_WAIT;
@@ -119,7 +140,7 @@ impl Buckets {
     }
 }
 
-/// The worker that gives mandates to the decider, in the partitions that this node leads.
+/// The worker that gives mandates to the decider and agrees to takeovers, in the partitions that this node leads.
 pub(crate) struct HandOvers {
     buckets: Buckets,
     /// The buckets with a named decider, and the state of the catalog that they were read in.
@@ -143,20 +164,34 @@ impl HandOvers {
         }
         let (catalog, sites) = (rows.local_view(PartitionId::CATALOG)?, rows.sites()?);
         let mut buckets = self.named.1.clone();
-        buckets.extend(query::MandatesHandedTo { holder: own }.run(&view).map_err(index_error)?);
+        buckets.extend(query::MandatesConcerning { datacenter: own }.run(&view).map_err(index_error)?);
         let mut due = Vec::new();
         for bucket in buckets {
             let row = queries::bucket_by_id(&catalog, bucket).map_err(index_error)?;
             let Some(row) = row.filter(BucketRow::is_active) else { continue };
-            let (succession, decider) = (row.succession(&sites), row.decider(&sites));
             let mandate = query::MandateOf { bucket }.run(&view).map_err(index_error)?;
-            if decider != own && succession.holder(mandate.as_ref()) == own {
-                due.push(hand_over(rows.meta(), partition, succession, decider));
-            }
+            due.extend(steps_of(own, row.succession(&sites), row.decider(&sites), mandate.as_ref()));
         }
         drop((view, catalog));
-        Ok(try_join_all(due).await.map_err(meta_error)?.is_empty().then_some(changes))
+        let steps =
+            due.into_iter().map(|it| rows.meta().propose(partition, entropy::request_id(), it, Timestamp::ZERO));
+        Ok(try_join_all(steps).await.map_err(meta_error)?.is_empty().then_some(changes))
     }
+}
+
+/// What the datacenter `own` must propose for the mandate of one bucket.
+fn steps_of(own: DatacenterId, succession: Succession, decider: DatacenterId, mandate: Option<&Mandate>) -> Vec<Draft> {
+    let (bucket, mut steps) = (succession.bucket, Vec::new());
+    if mandate.is_some_and(|mandate| mandate.awaits(own)) {
+        steps.push(TakeoverOperation::Agree { bucket }.into());
+    }
+    if succession.holder(mandate) == own {
+        let decided = Some(Box::new(Decided { succession: succession.clone(), asker: own }));
+        let last_steps = mandate.and_then(|it| it.takeover.as_ref()).into_iter().flat_map(|it| it.last_steps(bucket));
+        steps.extend(last_steps.map(|step| Draft { decided: decided.clone(), ..step.into() }));
+        steps.extend((decider != own).then(|| HandOver { succession, to: decider }.into()));
+    }
+    steps
 }
 
 impl Worker for HandOvers {

@@ -24,8 +24,8 @@ use meridian_workers::{Next, WorkError, Worker};
 use super::Buckets;
 use super::write_freezing::WriteFreezeCoordinator;
 
-/// If all members respond within this time, the home moves in the ordinary way.
-const PROBE_WAIT: Duration = Duration::from_secs(3);
+/// If all members respond within this time, a home or a decider moves in the ordinary way.
+pub(super) const PROBE_WAIT: Duration = Duration::from_secs(3);
 /// How often a node compares the homes in its partitions with those in the catalog.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -45,8 +45,8 @@ pub(super) struct Deciders {
 pub fn decider_unreachable(bucket: &str, datacenter: &str, reason: &str) -> String {
     format!(
         "Datacenter {datacenter} decides the conditional writes of this bucket, and can't be reached ({reason}). Other \
-         writes continue. Retry when it is back. If it is lost, run `meridian dc forget {datacenter}`. If it decides \
-         nothing meanwhile, `meridian bucket set {bucket} --conditions local` lets this datacenter decide."
+         writes continue. Retry when it is back, or let another datacenter decide: \
+         `meridian dc takeover {datacenter} --bucket {bucket}`. If it is lost, run `meridian dc forget {datacenter}`."
     )
 }
 

@@ -119,11 +119,24 @@ export const Placement = ({ bucket }: { bucket: string }) => (
               options={[...named(status.datacenters), ["local", "each datacenter: two writers can both win"]]}
               value={info.decider ?? "local"}
             />
+            {info.decider && !info.home && (
+              <Checkbox
+                label={`Take over, even if ${info.decider} can't be reached. What only it has decided is reverted`}
+                name="force"
+              />
+            )}
             {set("--conditions DATACENTER")}
           </>
         );
-        const moveDecider: Send = ({ conditions }) =>
-          admin.put("buckets/{bucket}/conditions", { bucket }, { conditions });
+        const moveDecider: Send = async ({ conditions, force }) => {
+          if (force && info.decider && conditions !== "local" && conditions !== info.decider) {
+            const done = await admin.post("datacenters/takeover", {}, { name: info.decider, by: conditions, bucket });
+            const error = done.buckets[0]?.error;
+            if (error) throw new Error(error);
+          } else {
+            await admin.put("buckets/{bucket}/conditions", { bucket }, { conditions });
+          }
+        };
         const loss = (
           <>
             <Field

@@ -7,11 +7,11 @@ use crate::{
     Refusal, Succession, VersionMode,
 };
 
-const NO_MANDATE: Outcome = Outcome::Refused(Refusal::NoMandate);
+pub(super) const NO_MANDATE: Outcome = Outcome::Refused(Refusal::NoMandate);
 const EXISTS: Outcome = Outcome::Refused(Refusal::PreconditionFailed);
 
 /// The bucket was created in datacenter 1.
-fn succession(forgotten: &[u8]) -> Succession {
+pub(super) fn succession(forgotten: &[u8]) -> Succession {
     let heir = (1..).find(|id| !forgotten.contains(id)).unwrap();
     Succession { bucket: BUCKET, first: dc(1), forgotten: forgotten.iter().copied().map(dc).collect(), heir: dc(heir) }
 }
@@ -21,11 +21,11 @@ fn creation(name: &str, forgotten: &[u8]) -> Draft {
     Draft { decided: Some(Box::new(decided)), ..put_if(name, 1, Condition::Absent).into() }
 }
 
-fn hand_over(group: &mut Group, to: u8) -> Outcome {
+pub(super) fn hand_over(group: &mut Group, to: u8) -> Outcome {
     group.propose(HandOver { succession: succession(&[]), to: dc(to) })
 }
 
-fn is_stored(outcome: Outcome) -> bool {
+pub(super) fn is_stored(outcome: Outcome) -> bool {
     matches!(outcome, Outcome::Object(ObjectOutcome::Stored { .. }))
 }
 
@@ -110,14 +110,14 @@ fn a_conditional_delete_removes_only_what_it_has_matched() {
 
 #[test]
 fn golden_bytes() {
-    let mandate = Mandate { given: stamp(300, 1), to: dc(2), needs: seen(&[(1, 7), (3, 4)]) };
+    let mandate = Mandate { given: stamp(300, 1), to: dc(2), needs: seen(&[(1, 7), (3, 4)]), takeover: None };
     let run = AskerRun { asker: dc(2), since: time(5), last: time(9), before: time(3) };
     let handed_over = Mutation::HandedOver { bucket: BUCKET, mandate: mandate.clone() };
     let found = [mandate.to_record(), run.to_record(), handed_over.encode().into()].map(hex::encode);
     let golden = [
-        "d501ac02010202010007030004b2719a31",
+        "d501ac02010202010007030004001ecb6201",
         "d601020509034fe55ccd",
-        "020cb7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7ac02010202010007030004",
+        "020cb7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7ac0201020201000703000400",
     ];
     assert_eq!(found, golden);
 }

@@ -154,7 +154,9 @@ fn logs_can_be_pulled_through_a_relay() {
 
 fn entry(stamp: Stamp, mutation: Bytes) -> Bytes {
     let (incarnation, sequence, cursors) = (Incarnation(0), Sequence(1), CursorVector::new());
-    LogEntry { stamp, incarnation, sequence, cursors, mutation, trace: None, requester: None }.encode().into()
+    LogEntry { stamp, incarnation, sequence, cursors, mutation, trace: None, requester: None, is_decided: false }
+        .encode()
+        .into()
 }
 
 #[test]
