@@ -34,6 +34,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(twins_become_segments_and_return, auto(1).with("limits", "coded_kib_min", 1)),
         scenario!(twins_of_inherited_mirrors, auto(2)),
         scenario!(inherited_blobs_are_not_given_up_unasked, auto(2)),
+        scenario!(status_is_green_after_inherited_blobs_are_given_up, auto(2)),
         scenario!(named_code_has_no_twins, shape(1, 1)),
         scenario!(lone_heir_that_had_a_sibling_loses_a_disk, shape(3, 1).auto()),
     ]
@@ -278,8 +279,8 @@ async fn twins_of_inherited_mirrors(scene: Scene<'_>) -> Result<()> {
     DataDisks(&scene, &node).plug_in(&last).await
 }
 
-/// No row refers to a blob, and one disk has no twins.
-async fn inherited_blobs_are_not_given_up_unasked(scene: Scene<'_>) -> Result<()> {
+/// No row refers to a blob, and one disk has no twins. Returns the path of that disk, and the volume of the blob.
+async fn lose_inherited_blob(scene: Scene<'_>) -> Result<(String, String)> {
     let only = begin(scene, "dc-b", 1).await?.remove(0);
     let blob = scene.put_blobs("dc-a", 1).await?.remove(0);
     let volume = blob.split(['/', ',']).nth(1).unwrap_or_default();
@@ -290,6 +291,17 @@ async fn inherited_blobs_are_not_given_up_unasked(scene: Scene<'_>) -> Result<()
     DataDisks(&scene, &node).unplug(&only).await?;
     DataDisks(&scene, &node).add().await?;
     pass(60).await;
+    Ok((only, volume.to_owned()))
+}
+
+async fn status_is_green_after_inherited_blobs_are_given_up(scene: Scene<'_>) -> Result<()> {
+    let ((only, _), node) = (lose_inherited_blob(scene).await?, scene.node("dc-b"));
+    scene.run("dc-b", &format!("disk remove {} {only} --lost --force", node.machine.name)).await?;
+    scene.eventually("C17", "", async || scene.command(Some(&node), "status").await).await.map(drop)
+}
+
+async fn inherited_blobs_are_not_given_up_unasked(scene: Scene<'_>) -> Result<()> {
+    let ((only, volume), node) = (lose_inherited_blob(scene).await?, scene.node("dc-b"));
     let removal = scene.json("dc-b", &format!("disk remove {} {only} --lost", node.machine.name)).await;
     ensure!(mentions(&removal, "--force") && mentions(&removal, &format!("such as {volume}")), "{removal}");
     DataDisks(&scene, &node).plug_in(&only).await
