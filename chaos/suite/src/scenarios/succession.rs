@@ -1,6 +1,8 @@
 //! `meridian dc takeover`: another datacenter decides in place of one that does not respond
 //! (`late-decisions-never-apply`).
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use meridian_simulator::Link;
 use serde_json::{Value as Json, json};
@@ -81,18 +83,23 @@ async fn late_versions_are_reverted(scene: Scene<'_>) -> Result<()> {
     decide_on_both_sides(scene, "dc-b,dc-c").await
 }
 
-/// Only dc-c has a write of dc-a, and the logs of neither reach dc-b.
+/// Only dc-c has a write of dc-a. It responds to the probe of dc-b, and then no longer.
 async fn heir_waits_for_the_agreement(scene: Scene<'_>) -> Result<()> {
     scene.begin().await?;
-    let (far, logs) = (scene.impair("dc-a", "dc-b", Link::CUT)?, scene.impair("dc-b", "dc-c", LOGS_CUT)?);
+    let far = scene.impair("dc-a", "dc-b", Link::CUT)?;
     scene.call("dc-a", create("key", 1), 200).await?;
     scene.until(async || scene.send("dc-c", request("HEAD", "key")).await.status, |status| *status == 200).await?;
     let near = scene.impair("dc-a", "dc-c", Link::CUT)?;
-    let begun = scene.command(Some(&scene.node("dc-b")), "dc takeover dc-a").await;
+    let cutting = async {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        scene.impair("dc-b", "dc-c", LOGS_CUT)
+    };
+    let heir = scene.node("dc-b");
+    let (begun, logs) = tokio::join!(scene.command(Some(&heir), "dc takeover dc-a"), cutting);
     ensure!(begun.as_ref().is_err_and(|text| text.contains("when dc-c has agreed")), "{begun:?}");
     scene.call("dc-b", create("key", 2), 503).await?;
-    scene.heal_links(logs)?;
-    scene.eventually("C17", "", async || scene.command(Some(&scene.node("dc-b")), "dc takeover dc-a").await).await?;
+    scene.heal_links(logs?)?;
+    scene.eventually("C17", "", async || scene.command(Some(&heir), "dc takeover dc-a").await).await?;
     scene.until(async || scene.send("dc-b", create("key", 3)).await.status, |status| *status == 412).await?;
     [far, near].into_iter().try_for_each(|cut| scene.heal_links(cut))?;
     scene.settle().await?;
