@@ -23,6 +23,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(decider_stays_with_its_own_writer, spread(2)),
         scenario!(conditions_during_a_cut, spread(2)),
         scenario!(new_decider_waits_for_earlier_writes, shape(3, 1), MandateBeforeWrites),
+        scenario!(new_node_decides_nothing, shape(2, 1)),
         scenario!(released_lock_is_taken_again_at_once, spread(2)),
         scenario!(conditional_delete_keeps_a_newer_write, shape(2, 1), MatchedDeleteIsOrdinary),
         scenario!(forgotten_decider_has_one_heir, spread(3)),
@@ -149,6 +150,23 @@ async fn new_decider_waits_for_earlier_writes(scene: Scene<'_>) -> Result<()> {
     }
     let second = scene.send("dc-b", create("key", 3)).await;
     ensure!([412, 503].contains(&second.status), "the key was created twice: {}", second.summary());
+    scene.heal_links(cut)
+}
+
+/// Its first requests arrive before its replica of the catalog, which has the feature level.
+async fn new_node_decides_nothing(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    let cut = scene.impair("dc-a", "dc-b", LOGS_CUT)?;
+    scene.call("dc-a", create("key", 1), 200).await?;
+    scene.run("dc-b", "node add dc-b-2").await?;
+    scene.adopt_new_nodes()?;
+    let attempt = async |number: u64| {
+        tokio::time::sleep(Duration::from_millis(50 * number)).await;
+        scene.send("dc-b-2", create("key", 2)).await.status
+    };
+    let statuses = join_all((0..60).map(attempt)).await;
+    let has_refused = statuses.iter().any(|status| [412, 503].contains(status));
+    ensure!(has_refused && !statuses.contains(&200), "the new node has responded with {statuses:?}");
     scene.heal_links(cut)
 }
 

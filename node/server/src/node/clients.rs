@@ -12,7 +12,7 @@ use meridian_env::local_disk;
 use meridian_events::{Audit, AuditConfig, Events, EventsConfig};
 use meridian_history::{ForkJobs, RestoreJobs, ScheduleJobs};
 use meridian_import::{ImportJobs, Imports};
-use meridian_index::BucketSettings;
+use meridian_index::{BucketSettings, query};
 use meridian_jobs::Jobs;
 use meridian_lifecycle::{Lifecycle, LifecycleCounts, LifecycleJobs, Mover};
 use meridian_maintenance::Maintenance;
@@ -20,7 +20,7 @@ use meridian_object::{ObjectError, Objects, ObjectsConfig, Spool};
 use meridian_replication::Replication;
 use meridian_rest::{BlobAuth, NodeMetrics, NodeView, PublicAddresses, RestConfig};
 use meridian_s3::{AccessCheck, GatewayLimits, RequestObserver, RequestReport, S3Config, WebsitePort};
-use meridian_types::BucketName;
+use meridian_types::{BucketName, PartitionId};
 
 use crate::client_ports::ClientPorts;
 use crate::config::{BlobAuthSetting, NodeConfig};
@@ -35,6 +35,8 @@ use crate::secrets::SealedSearch;
 use crate::secrets::key_list::KeyFile;
 use crate::secrets::users::Users;
 
+const CATALOG_POLL: Duration = Duration::from_millis(20);
+
 /// Starts the S3 and REST servers. Returns the view from which the REST port reports this node's status.
 pub(super) async fn serve(
     config: NodeConfig,
@@ -47,6 +49,7 @@ pub(super) async fn serve(
     workers: &NodeWorkers,
 ) -> Result<Arc<View>> {
     let serving = &workers.serving;
+    await_feature_level(consensus).await;
     let objects = objects(&config, storage, consensus, replication)?;
     consensus.secrets.attach(SealedSearch::new(objects.clone(), serving.clone()));
     consensus
@@ -194,6 +197,20 @@ impl meridian_workers::Worker for LateBuckets {
     async fn step(&mut self) -> Result<meridian_workers::Next, meridian_workers::WorkError> {
         create_buckets(&self.objects, &self.names).await.map_err(|error| format!("{error:#}"))?;
         Ok(meridian_workers::Next::Done)
+    }
+}
+
+/// A new node learns the feature level from its replica of the catalog. Until then it would act like the first release,
+/// and decide conditional writes by itself (`one-winner`). A node that has a replica does not wait for a majority.
+async fn await_feature_level(Consensus { meta, control, .. }: &Consensus) {
+    let is_new = !meta.is_here(PartitionId::CATALOG);
+    while meta.feature_level() < control.feature_level() {
+        let is_here = meta.is_here(PartitionId::CATALOG);
+        // A read of the catalog returns when the replica has caught up.
+        if is_here && (meta.query(PartitionId::CATALOG, query::Datacenters {}).await.is_ok() || !is_new) {
+            return;
+        }
+        tokio::time::sleep(CATALOG_POLL).await;
     }
 }
 
