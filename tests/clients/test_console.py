@@ -846,6 +846,23 @@ def test_nodes_and_repair_of_another_datacenter_are_changed_after_a_dry_run(cons
         one.page.close()
 
 
+def test_another_datacenter_takes_over_from_the_decider(console, tmp_path):
+    with Nodes(tmp_path, "--datacenters", 2) as nodes:
+        nodes.start()
+        nodes.client().create_bucket(Bucket="tables")
+        nodes.settle()
+        nodes.kill("dc-a-1")
+        one = console(nodes.keys, nodes.nodes["dc-b-1"]["rest"])
+        one.open_bucket("tables")
+        one.open("Settings")
+        one.press("Change conditional writes")
+        one.dialog().get_by_label("Decided in").select_option("dc-b")
+        one.dialog().get_by_label("Take over").check()
+        one.press("Save", one.dialog())
+        expect(one.page.get_by_text("decided in dc-b")).to_be_visible()
+        nodes.client(node="dc-b-1").put_object(Bucket="tables", Key="lock", IfNoneMatch="*")
+
+
 def test_a_conversion_is_cancelled_after_a_dry_run(console, tmp_path):
     with Nodes(tmp_path, "--datacenters", 1, "--nodes", 3) as nodes:
         nodes.set("limits", coded_kib_min="1")
