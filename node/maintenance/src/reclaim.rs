@@ -37,7 +37,7 @@ use meridian_index::{
 };
 use meridian_partitions::Reading;
 use meridian_replicas::{KEYS_IN_CALL_MAX, Replicas};
-use meridian_replication::{Local, Peers, Progress, Remote, Replication, Stable, in_words};
+use meridian_replication::{AllVoters, Local, Peers, Progress, Remote, Replication, Stable, in_words};
 use meridian_replicator::FinishedReads;
 use meridian_store::{GroupView, Store};
 use meridian_types::{BucketId, Fid, Incarnation, NeedleKey, PartitionId, Stamp, Timestamp, VolumeId};
@@ -201,6 +201,7 @@ pub(crate) struct Reclaim {
     local: Arc<Local>,
     peers: Arc<Peers>,
     stable: Arc<Stable>,
+    all_voters: Arc<AllVoters>,
     remote: Arc<Remote>,
     figures: Arc<ReclaimFigures>,
     replicas: Replicas,
@@ -222,11 +223,22 @@ impl Reclaim {
         figures: Arc<ReclaimFigures>,
         workers: &Workers,
     ) {
-        let Replication { local, peers, progress: Progress { stable, .. }, remote, .. } = replication.clone();
+        let Replication { local, peers, progress: Progress { stable, all_voters, .. }, remote, .. } =
+            replication.clone();
         let pace = ReclaimPace::new(Instant::now(), local.meta.request_count()).into();
         let (unread, has_completed_renames) = Default::default();
-        let reclaim =
-            Arc::new(Self { local, peers, stable, remote, figures, replicas, pace, unread, has_completed_renames });
+        let reclaim = Arc::new(Self {
+            local,
+            peers,
+            stable,
+            all_voters,
+            remote,
+            figures,
+            replicas,
+            pace,
+            unread,
+            has_completed_renames,
+        });
         workers.spawn(FollowReads { reclaim: Arc::clone(&reclaim), reads: BTreeMap::new() });
         workers.spawn(Compactions::new(&reclaim, store));
         workers.run("reclaim", |health| reclaim.work(health));
@@ -564,12 +576,16 @@ impl Reclaim {
         queue: &Queue,
         floor: Timestamp,
     ) -> Result<Option<Batch>, String> {
+        let mut through = self.unread(partition).min(floor);
+        if self.local.volumes.has_room() {
+            through = self.all_voters.have_through(through).await; // reclaim-waits-for-voters
+        }
         let mut pace = self.pace.lock().await;
         tokio::time::sleep_until(pace.free_at()).await;
         let (began, reclaim) = (Instant::now(), Arc::clone(self));
         let is_idle = pace.is_idle(began, self.local.meta.request_count());
         let speed = Speed::of(is_idle, self.local.volumes.has_room(), began - queue.caught_up_at);
-        let (after, through) = (queue.after.clone(), self.unread(partition).min(floor));
+        let after = queue.after.clone();
         let read = move |view: &GroupView| Batch::read(&reclaim, view, after.as_ref(), through, speed.batch_size());
         let batch = self.read(partition, read).await?;
         pace.note_batch(speed, began, batch.as_ref().map_or(0, |batch| batch.rows.len() + batch.kept));

@@ -57,7 +57,7 @@ pub use local::Local;
 pub use nodes::Nodes;
 pub use own_logs::{KeptLog, KeptVolumes, OwnLogs};
 pub use peers::{Link, Peers, RANGE_BYTES_MAX, REPORT_DEADLINE, Sibling, Source, range_path};
-pub use progress::{Lags, Progress, Stable, Waits};
+pub use progress::{AllVoters, Lags, Progress, Stable, Waits};
 pub use report::{LiveNodes, MaintenanceReport, Reporter, kept_log, reclaim_listing};
 pub use requests::{ForwardedClient, Forwarding, Remote};
 pub use service::{BootKnowledge, BootMemory, ForwardHandler, ReplicationService, serve_bulk, starting};

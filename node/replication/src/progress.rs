@@ -1,5 +1,6 @@
 //! How far replication has progressed, in both directions, and waits for that progress.
 
+mod all_voters;
 mod closing;
 mod lags;
 mod pacing;
@@ -10,6 +11,7 @@ mod volume_changes;
 mod waits;
 mod watermarks;
 
+pub use all_voters::AllVoters;
 pub(crate) use closing::{Closing, PeriodicClosing};
 pub use lags::Lags;
 pub(crate) use pacing::Pacing;
@@ -37,6 +39,7 @@ pub struct Progress {
     pub(crate) closing: Arc<Closing>,
     pub(crate) watermarks: Arc<Watermarks>,
     pub stable: Arc<Stable>,
+    pub all_voters: Arc<AllVoters>,
     pub waits: Arc<Waits>,
 }
 
@@ -48,6 +51,8 @@ impl Progress {
         let closing = Closing::new(local, peers, &changes, &lags, &pacing, files);
         let watermarks = Watermarks::new(local, peers);
         let waits = Waits::new(local, peers, &closing, &watermarks);
-        Self { changes, lags, pacing, closing, watermarks, stable: Stable::new(local, peers), waits }
+        let stable = Stable::new(local, peers);
+        let all_voters = AllVoters::new(local, &stable);
+        Self { changes, lags, pacing, closing, watermarks, stable, all_voters, waits }
     }
 }

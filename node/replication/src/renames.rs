@@ -22,12 +22,12 @@ use meridian_index::{
     HistoryStep, MoveOutcome, ObjectOutcome, OpenRename, Operation, Outcome, Refusal, RemovedName, RenameOperation,
     VersionMode, is_derived, queries, query,
 };
-use meridian_types::{BucketId, DatacenterId, ObjectKey, PartitionId, Stamp, Timestamp, partition_of};
+use meridian_types::{BucketId, DatacenterId, FeatureLevel, ObjectKey, PartitionId, Stamp, Timestamp, partition_of};
 use meridian_workers::{WorkError, Workers};
 
 use crate::error::in_words;
 use crate::local::Local;
-use crate::progress::{Progress, Stable};
+use crate::progress::{AllVoters, Progress, Stable};
 
 /// The time between two checks of the renames.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
@@ -41,11 +41,13 @@ const RENAMES_IN_BATCH: usize = 128;
 pub(crate) struct Renames {
     local: Arc<Local>,
     stable: Arc<Stable>,
+    all_voters: Arc<AllVoters>,
 }
 
 impl Renames {
     pub fn new(local: &Arc<Local>, progress: &Progress) -> Arc<Self> {
-        Arc::new(Self { local: Arc::clone(local), stable: Arc::clone(&progress.stable) })
+        let Progress { stable, all_voters, .. } = progress.clone();
+        Arc::new(Self { local: Arc::clone(local), stable, all_voters })
     }
 
     pub fn start(self: &Arc<Self>, workers: &Workers) {
@@ -73,6 +75,13 @@ impl Renames {
         let view = || self.local.meta.local_view(partition).map_err(in_words);
         let origins = self.origins(&view()?)?;
         for origin in origins {
+            let first = queries::open_renames(&view()?, origin, Timestamp::ZERO, settled, 1).map_err(in_words)?;
+            if first.is_empty() {
+                continue;
+            }
+            // After a recovery, these rows tell the complete renames from the lost ones.
+            let settled =
+                if origin == self.local.own() { self.all_voters.have_through(settled).await } else { settled };
             let mut after = Timestamp::ZERO;
             loop {
                 let renames = queries::open_renames(&view()?, origin, after, settled, RENAMES_IN_BATCH);
@@ -164,10 +173,20 @@ impl Renames {
     }
 
     async fn restore_old_name(&self, partition: PartitionId, name: RemovedName) -> Result<(), String> {
-        let (key, request) = (name.key.clone(), meridian_env::entropy::request_id());
-        let restored =
-            self.local.meta.propose(partition, request, Operation::restore_old_name(name), Timestamp::ZERO).await;
-        match restored.map_err(in_words)? {
+        let key = name.key.clone();
+        let is_own = name.removed.datacenter == self.local.own();
+        let propose = async |operation: Operation| {
+            let request = meridian_env::entropy::request_id();
+            self.local.meta.propose(partition, request, operation, Timestamp::ZERO).await.map_err(in_words)
+        };
+        let mut restored = propose(Operation::restore_old_name(name.clone())).await?;
+        if restored == Outcome::Refused(Refusal::NoSuchVersion)
+            && is_own
+            && self.local.meta.feature_level() > FeatureLevel::FIRST
+        {
+            restored = propose(Operation::write_old_name(name)).await?;
+        }
+        match restored {
             Outcome::Object(ObjectOutcome::Stored { replaced: false, .. }) => {
                 tracing::warn!(%key, "a rename was lost; `meridian replication conflicts` lists the object");
             }

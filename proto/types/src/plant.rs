@@ -134,6 +134,8 @@ pub enum Planted {
     JoinerStaysEmpty,
     /// recovery-asks-every-survivor: a group restarts from the first replica instead of the latest.
     RecoveryTakesAnyLog,
+    /// reclaim-waits-for-voters: rows and bytes are reclaimed while a voter is missing their successors.
+    SlowVoterIgnored,
     /// recovery-frees-nothing: bytes that two keys share since a recovery are reclaimed with either.
     RecoveryTrustsChunks,
     /// Segments are put on one disk when the other disks are full, and nothing reports that (facts-name-disks).
@@ -383,6 +385,7 @@ impl Planted {
         Planted::MetadataStaysAsItIs,
         Planted::JoinerStaysEmpty,
         Planted::RecoveryTakesAnyLog,
+        Planted::SlowVoterIgnored,
         Planted::RecoveryTrustsChunks,
         Planted::SegmentsShareDisk,
         Planted::ProtectedBytesMoveAtOnce,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_index::query;
-use meridian_types::{NeedleKey, PartitionId, Planted, VolumeId};
+use meridian_types::{NeedleKey, PartitionId, Planted, Timestamp, VolumeId};
 use meridian_workers::WorkError;
 
 use crate::datacenters::Datacenters;
@@ -27,7 +27,11 @@ impl Datacenters {
         };
         // Every node has done this at its start, unless it failed there or runs an older release.
         Box::pin(self.loss_marks(self.local.own()).after_recovery(&record)).await?;
-        self.renames.complete_renames_of(self.local.own(), Some(record.between)).await?;
+        // The rows of all renames that a voter was missing are kept (`reclaim-waits-for-voters`). That does not hold
+        // for a partition that begins empty.
+        let (reclaimed, recovered) = record.between;
+        let since = record.complete_until.filter(|time| *time > Timestamp::ZERO).unwrap_or(reclaimed);
+        self.renames.complete_renames_of(self.local.own(), Some((since, recovered))).await?;
         let (mut shared, mut pass, mut needles) = (BTreeSet::new(), Vec::new(), 0);
         for volume in control.volumes() {
             // A node that has not reported may have a full volume.

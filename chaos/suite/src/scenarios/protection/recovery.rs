@@ -17,6 +17,8 @@ pub fn all() -> Vec<Scenario> {
     vec![
         scenario!(four_of_fourteen_nodes_destroyed, coded(1, 14).groups(4).code([0, 0, 2])),
         scenario!(recovery_from_a_survivor_that_was_cut_off, shape(1, 5).groups(4), RecoveryTrustsChunks),
+        scenario!(recovery_keeps_a_name_of_each_renamed_object, shape(1, 5).groups(4), SlowVoterIgnored),
+        scenario!(recovery_undoes_deletes_with_their_bytes, shape(1, 5).groups(4), SlowVoterIgnored),
         scenario!(recovery_shortens_a_snapshot, shape(1, 5).groups(4), LostSnapshotServed),
         scenario!(recovery_takes_the_latest_log, shape(1, 5).code([0, 0, 2]), RecoveryTakesAnyLog),
         scenario!(recovery_is_interrupted_at_every_step, shape(2, 3).groups(2).code([1, 1, 0])),
@@ -130,6 +132,54 @@ async fn recovery_from_a_survivor_that_was_cut_off(scene: Scene<'_>) -> Result<(
     for size in twice {
         scene.expect(used, &format!("new/{size}"), Some(size)).await?;
     }
+    Ok(())
+}
+
+const OLD_OBJECTS: std::ops::Range<usize> = 20_000..20_032;
+
+/// Writes `OLD_OBJECTS`, and sends `change` for each while one replica of the first group is cut off. Minutes later,
+/// destroys the other two replicas, and recovers. Every key that is then listed must be readable. Returns those keys.
+async fn recover_long_after(scene: Scene<'_>, change: impl Fn(usize) -> Request) -> Result<Vec<String>> {
+    scene.begin().await?;
+    let (holders, others) = holders_of_first_group(scene).await;
+    let lost = holders[..2].join(",");
+    let used = &others[1];
+    scene.put_all(used, "old", OLD_OBJECTS).await?;
+    pass(5).await;
+    let cut = scene.cut_off(&scene.at(&holders[2]))?;
+    pass(5).await;
+    for size in OLD_OBJECTS {
+        scene.insist(used, change(size)).await?;
+    }
+    pass(90).await;
+    scene.kill(&lost).await?;
+    scene.heal_links(cut)?;
+    recover(scene, &others[0], &lost).await?;
+    scene.settle().await?;
+    pass(60).await;
+    let keys: Vec<String> = scene.list(used, "").await?.into_keys().collect();
+    for key in &keys {
+        let (_, size) = key.split_once('/').context("a folder")?;
+        scene.expect(used, key, Some(size.parse()?)).await?;
+    }
+    Ok(keys)
+}
+
+/// The partition of the new name goes back in time, long after the old name was removed.
+async fn recovery_keeps_a_name_of_each_renamed_object(scene: Scene<'_>) -> Result<()> {
+    let rename =
+        |size| request("PUT", &format!("new/{size}?renameObject")).header("x-amz-rename-source", format!("old/{size}"));
+    let keys = recover_long_after(scene, rename).await?;
+    let has = |folder: &str, size: usize| keys.contains(&format!("{folder}/{size}"));
+    let nameless: Vec<usize> = OLD_OBJECTS.filter(|size| !has("old", *size) && !has("new", *size)).collect();
+    ensure!(nameless.is_empty(), "these objects have lost both names: {nameless:?}");
+    ensure!(OLD_OBJECTS.into_iter().any(|size| !has("old", size)), "renames of intact partitions were undone too");
+    Ok(())
+}
+
+async fn recovery_undoes_deletes_with_their_bytes(scene: Scene<'_>) -> Result<()> {
+    let keys = recover_long_after(scene, |size| request("DELETE", &format!("old/{size}"))).await?;
+    ensure!(!keys.is_empty(), "no delete was undone");
     Ok(())
 }
 

@@ -12,6 +12,7 @@ use meridian_types::{BucketId, DatacenterId, ObjectKey, Planted, Stamp};
 
 use crate::apply::machine::MachineError;
 use crate::apply::moves::{end_of_move, is_end_of_move};
+use crate::apply::objects::{self, New};
 use crate::apply::{Apply, derived, write_freezes};
 use crate::command::{Draft, Operation, Outcome, Refusal};
 use crate::ids::VersionId;
@@ -19,11 +20,12 @@ use crate::keys;
 use crate::log::mutations::Mutation;
 use crate::objects::derived::position_of;
 use crate::objects::operations::{ObjectOperation, ObjectOutcome};
-use crate::objects::row::{ObjectVersion, VersionKind, is_derived};
+use crate::objects::row::{ObjectVersion, VersionKind, VersionMode, is_derived};
 use crate::objects::transition::{ListChange, NewList};
 use crate::objects::versions;
 use crate::reclaim::{ReclaimName, ReclaimRow, Superseded};
 use crate::record::{Row, read};
+use crate::recovery::lost_renames::renamed_version;
 use crate::recovery::lost_versions::{LostVersion, replacement, superseded_by};
 use crate::recovery::lost_writes::LostWriteRow;
 use crate::recovery::operations::RecoveryOperation;
@@ -86,6 +88,40 @@ impl Operation {
             lost_with: None,
         })
     }
+
+    /// Follows a `restore_old_name` that was refused, because the tombstone of the old name may be gone.
+    pub fn write_old_name(RemovedName { bucket, key, version, .. }: RemovedName) -> Self {
+        let after = if is_derived(version) { version } else { end_of_move(version) };
+        Self::Rename(RenameOperation::WriteOldName { bucket, key, after })
+    }
+}
+
+/// See `RenameOperation::WriteOldName`. The object keeps its time of modification.
+pub(super) fn write_old_name(
+    apply: &mut Apply<'_, '_>,
+    stamp: Stamp,
+    bucket: BucketId,
+    key: ObjectKey,
+    after: Stamp,
+) -> Result<Outcome, MachineError> {
+    match write_freezes::refusal(apply, bucket)? {
+        None | Some(Outcome::Refused(Refusal::HomeElsewhere { .. })) => {}
+        Some(refusal) => return Ok(refusal),
+    }
+    let before = objects::before(apply, bucket, &key)?;
+    let is_unused = before.null.is_none() && !before.is_visible();
+    let Some(old) = renamed_version(apply.view, bucket, &key, after)?.filter(|_| is_unused) else {
+        return Ok(Outcome::Refused(Refusal::NoSuchVersion));
+    };
+    let queued = keys::reclaim_version(after, bucket, &key, old.stamp);
+    let ObjectVersion { kind, original, .. } = replacement(&old, Some(&old));
+    if let Some(refusal) =
+        objects::store(apply, stamp, bucket, key, New { mode: VersionMode::Null, kind, original }, before)?
+    {
+        return Ok(refusal);
+    }
+    apply.view.delete(queued);
+    Ok(Outcome::Object(ObjectOutcome::Stored { stamp, version: VersionId::Null, replaced: true }))
 }
 
 /// Replaces or deletes a lost version. `lost` is the stamp of that version. `to` names the row in the reclaim queue

@@ -132,6 +132,9 @@ fn rename_operation(
         RenameOperation::RestoreCopiedName { bucket, key, after } => {
             derived::restore_copied_name(apply, stamp, bucket, key, after)
         }
+        RenameOperation::WriteOldName { bucket, key, after } => {
+            fall_backs::write_old_name(apply, stamp, bucket, key, after)
+        }
     }
 }
 

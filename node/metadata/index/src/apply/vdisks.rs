@@ -114,7 +114,8 @@ impl Operation {
                 | RenameOperation::EndMove { bucket, .. }
                 | RenameOperation::RemoveOldName { bucket, .. }
                 | RenameOperation::RemoveCopiedName { bucket, .. }
-                | RenameOperation::RestoreCopiedName { bucket, .. },
+                | RenameOperation::RestoreCopiedName { bucket, .. }
+                | RenameOperation::WriteOldName { bucket, .. },
             )
             | Self::Import(
                 ImportOperation::Put { bucket, .. }

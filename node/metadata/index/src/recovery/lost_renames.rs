@@ -59,6 +59,16 @@ pub(crate) fn stranded(
     if versions::null_version(kv, bucket, key)?.is_none_or(|row| row.order() <= after || row.body().is_none()) {
         return Ok(None);
     }
+    renamed_version(kv, bucket, key, after)
+}
+
+/// The version whose name was removed at the position `after`, if it is still in the reclaim queue.
+pub(crate) fn renamed_version(
+    kv: &dyn KvRead,
+    bucket: BucketId,
+    key: &ObjectKey,
+    after: Stamp,
+) -> Result<Option<ObjectVersion>, IndexError> {
     Ok(superseded_by(kv, bucket, key, after)?.into_iter().find_map(|queued| match queued.row {
         ReclaimRow::Version(version) if queued.superseding == after && directly_after(&version) == after => {
             version.body().is_some().then_some(version)

@@ -1,5 +1,6 @@
 //! The steps of a rename, in the partitions of the old and of the new key.
 
+use meridian_types::encoding::VariantSince;
 use meridian_types::{BucketId, ObjectKey, Stamp};
 use serde::{Deserialize, Serialize};
 
@@ -56,6 +57,14 @@ pub enum RenameOperation {
     RemoveCopiedName { bucket: BucketId, key: ObjectKey, mode: VersionMode, after: Stamp, chunks: Vec<ChunkRef> },
     /// Undoes the removal of an old name at the position `after`, because the copy under the new name is lost.
     RestoreCopiedName { bucket: BucketId, key: ObjectKey, after: Stamp },
+    /// Stores the version that was renamed at the position `after` as a new write, if its key has no row at all. The
+    /// removal of an old name can't be undone once its tombstone is gone.
+    WriteOldName {
+        #[serde(serialize_with = "VariantSince::<2>::serialize")]
+        bucket: BucketId,
+        key: ObjectKey,
+        after: Stamp,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -90,6 +90,32 @@ fn a_renamed_object_has_its_bytes_and_one_name_in_every_datacenter() {
     assert!(partition::state(&other.kv).unwrap().conflicts == 0);
 }
 
+#[test]
+fn an_old_name_is_written_again_only_after_its_tombstone_is_gone_and_only_once() {
+    let mut old = Group::new(1);
+    old.propose(put("a", 1));
+    let before = old.object("a").unwrap();
+    let (version, outcome) = prepare(&mut old, "a", "b");
+    end(&mut old, "a", version, reserved(outcome), true);
+    let name = old_names::removed_names(&old.kv, dc(1), Timestamp::ZERO, 1).unwrap().remove(0);
+    let refused = Outcome::Refused(Refusal::NoSuchVersion);
+    assert_eq!(old.propose(Operation::write_old_name(name.clone())), refused);
+
+    let all = old.greatest();
+    old.apply(&Command::Stable(StableTimes { meta: all, data: all, settled: all }));
+    assert_eq!(old.propose(Operation::restore_old_name(name.clone())), refused);
+    assert!(matches!(old.propose(Operation::write_old_name(name.clone())), Outcome::Object(_)));
+    assert_eq!(old.propose(Operation::restore_old_name(name.clone())), refused);
+    assert_eq!(old.propose(Operation::write_old_name(name)), refused);
+    let mut other = Group::new(2);
+    other.pull(&old);
+    for group in [&mut old, &mut other] {
+        let after = group.object("a").unwrap();
+        assert_eq!((after.body(), after.modified_ms()), (before.body(), before.modified_ms()));
+        assert_eq!((dead_chunks(group), partition::state(&group.kv).unwrap().conflicts), (0, 0));
+    }
+}
+
 fn open_renames(group: &Group) -> Vec<crate::OpenRename> {
     old_names::open_renames(&group.kv, dc(1), Timestamp::ZERO, Timestamp::MAX, usize::MAX).unwrap()
 }
