@@ -4,7 +4,7 @@
 export PATH="$PATH:/usr/sbin:/sbin"
 install_for_tests s3cmd rclone restic litmus git gcc make rsync vim fio openssl npm nats-server slapd \
     ldapmodify:ldap-utils mkfs.xfs:xfsprogs e2fsck:e2fsprogs qemu-io:qemu-utils nbdinfo:libnbd-bin ss:iproute2 \
-    nfs-ls:libnfs-utils chromium /usr/share/fonts/truetype/dejavu:fonts-dejavu-core
+    nfs-ls:libnfs-utils bindfs chromium /usr/share/fonts/truetype/dejavu:fonts-dejavu-core
 bash .ci/console.sh checks || echo "warning: could not install the tools that check the console" >&2
 
 # Prometheus and promtool check the alert rules. Installing Debian's package would start a server, so the two programs

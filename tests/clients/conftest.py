@@ -39,8 +39,8 @@ KEYS = {"ann": ("ANNANNANNANNANNANNAN", "ann-secret"), "bob": ("BOBBOBBOBBOBBOBB
 SUITE = os.environ.get("SUITE", "all")
 INTEGRATION_FILES = {
     f"test_{name}"
-    for name in """backup console console_scale console_states console_vdisks csi drive external_kms guest import
-    kubernetes libraries remotes sign_on soak spark tiers vdisk_attacks vdisk_faults vdisk_speed vdisks""".split()
+    for name in """backup console console_scale console_states console_vdisks csi drive external_kms guest hanging_disks
+    import kubernetes libraries remotes sign_on soak spark tiers vdisk_attacks vdisk_faults vdisk_speed vdisks""".split()
 }
 # What the other tests may start: programs that every Debian has, or that `make test` installs.
 BASIC_PROGRAMS = {"aws", "bash", "curl", "du", "grep", "mount", "sh", "umount", "unshare"}
@@ -48,8 +48,8 @@ BASIC_PROGRAMS |= {"mount.meridian", "smart-reports", Path(os.environ.get("MERID
 # These files start first, so that no process is left alone with one of them at the end.
 LONG_FILES = {
     f"test_{name}"
-    for name in """backup bucket_logs console console_states csi documents forks history_attacks import
-    import_protections monitoring mount nfs restore snapshots tiers tools transitions vdisk_admin vdisks""".split()
+    for name in """backup bucket_logs console console_states csi documents forks hanging_disks history_attacks
+    import import_protections monitoring mount nfs restore snapshots tiers tools transitions vdisk_admin vdisks""".split()
 }
 NAMES = itertools.count()
 PORT_LOCKS = {}  # held until `release_ports`, or until this process ends

@@ -1,16 +1,19 @@
 //! The commands that run nodes in this process: `meridian server`, `meridian node` and `meridian dev`.
 
 mod dev;
+mod hang_watch;
 mod minio_environment;
 mod restart;
 mod server;
+mod stand_in;
 
 use std::process::ExitCode;
 
 use anyhow::Result;
+use meridian_env::simulation::is_simulated;
 use meridian_server::UsageError;
 use meridian_server::config::NodeConfig;
-use meridian_server::node::{ProcessMemory, RunningNode};
+use meridian_server::node::{ProcessMemory, RunningNode, leave_out_silent_disks};
 
 pub use self::dev::dev;
 use self::restart::Restart;
@@ -20,6 +23,7 @@ use crate::signals::StopSignals;
 
 /// Runs one node until it receives a signal to stop.
 pub async fn node(args: &NodeArgs) -> Result<ExitCode> {
+    stand_in::take_over().await?;
     let stop = StopSignals::listen()?;
     let config = args.config.as_deref().ok_or_else(|| UsageError("node needs --config node.toml".to_owned()))?;
     let config = NodeConfig::load_with_data(config, args.data.as_deref())?;
@@ -35,13 +39,17 @@ enum Notice {
 }
 
 async fn run_node(
-    config: NodeConfig,
+    mut config: NodeConfig,
     mut stop: StopSignals,
     notice: Notice,
     on_ready: impl FnOnce(),
 ) -> Result<ExitCode> {
     let memory = ProcessMemory::new(&config.limits);
     let name = config.member.name.clone();
+    config.earlier_disks = restart::earlier_disks();
+    if !is_simulated() {
+        leave_out_silent_disks(&config, restart::silent_rounds());
+    }
     let restart = Restart::new(vec![config.data.clone()]);
     let started = tokio::select! {
         started = restart.unless_damaged(RunningNode::start(config, memory.clone())) => started,
@@ -62,6 +70,9 @@ async fn run_node(
         }
         Err(error) => return Err(error),
     };
+    if !is_simulated() {
+        hang_watch::start(node[0].watched_disks())?;
+    }
     let working = async {
         node[0].wait_ready().await;
         on_ready();

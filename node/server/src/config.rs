@@ -430,6 +430,8 @@ pub struct NodeConfig {
     pub buckets: Vec<BucketName>,
     /// Set by `meridian server`.
     pub server: Option<ServerDisks>,
+    /// The disks that the process had before it started again. Nothing else may name them after the loss of one.
+    pub earlier_disks: Vec<PathBuf>,
     /// Every change of a file in `data` goes through it. A starting node sets it, and may change `data`.
     pub mirrors: std::sync::Arc<crate::data_files::Mirrors>,
 }
@@ -600,6 +602,7 @@ impl NodeConfig {
             secrets,
             buckets: Vec::new(),
             server: None,
+            earlier_disks: Vec::new(),
             mirrors: Default::default(),
         })
     }

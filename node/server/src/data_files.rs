@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Result;
-use meridian_env::disk::{read_file, replace_file};
+use meridian_env::disk::{check_responds, read_file, replace_file};
 use meridian_env::simulation::is_simulated;
 use meridian_env::{DiskError, FileSystem, Follower, RealFileSystem, Ticket, local_disk};
 use parking_lot::{Mutex, RwLock};
@@ -79,6 +79,7 @@ pub(crate) fn disk_of(path: &Path) -> Arc<dyn FileSystem> {
 
 /// Reads a plain file.
 pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
+    check_responds(path)?;
     if path.parent().is_some_and(is_real) {
         return std::fs::read(path);
     }

@@ -180,6 +180,8 @@ impl Identity {
         }
         let mut lock = None;
         if data_files::is_real(directory) {
+            let store = directory.join(METADATA);
+            meridian_env::disk::check_responds(&store).map_err(io("open", &store))?;
             std::fs::create_dir_all(directory).map_err(io("create", directory))?;
             let lock_path = directory.join("lock");
             let file = lock.insert(File::create(&lock_path).map_err(io("create", &lock_path))?);

@@ -3,11 +3,12 @@
 //!
 //! The node reads only the *first* copy, and repeats each change in the *second*. If the second fails, the node records
 //! that and goes on. If the first fails, the node starts again from the second. `choice` decides, `ledger` records
-//! which copies are current, and `keeper` makes and ends them while the node runs.
+//! which copies are current, `keeper` makes and ends them while the node runs, and `hangs` is for silent disks.
 //!
 //! Invariant: while the first copy works, nothing is written before the node holds its lock.
 
 mod choice;
+mod hangs;
 mod keeper;
 mod ledger;
 
@@ -18,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Result, bail};
+use meridian_env::disk::check_responds;
 use meridian_env::{DiskError, Follower, entropy, local_disk, says_no_space};
 use meridian_store::{CopyPlace, is_marked_damaged};
 use meridian_types::DiskId;
@@ -25,6 +27,7 @@ use meridian_volume::{VolumeSet, probe_file};
 use parking_lot::Mutex;
 
 use self::choice::{Choice, CopyList, Sighting, choose};
+pub use self::hangs::{WatchedDisks, leave_out_silent_disks};
 pub(crate) use self::keeper::{Keeper, Progress};
 use self::ledger::{FORCE, Ledger, State, sight};
 use crate::UsageError;
@@ -84,6 +87,7 @@ fn sightings(config: &NodeConfig, further_disk: Option<&Path>) -> Vec<Sighting> 
     let owner = owner(config);
     let of_server = config.server.iter().flat_map(|server| server.disks.iter().map(|disk| disk.path.as_path()));
     let disks = config.disks.iter().map(|disk| Path::new(&disk.path)).chain(of_server).chain(further_disk);
+    let disks = disks.chain(config.earlier_disks.iter().map(PathBuf::as_path));
     let mut left: Vec<PathBuf> = disks.map(|disk| disk.join(FOLDER)).chain(hints(config)).collect();
     let mut all = vec![sight(&config.data, &owner, true)];
     left.extend(all[0].list.iter().flat_map(|list| list.directories.clone()));
@@ -138,7 +142,7 @@ fn check_is_original(config: &NodeConfig, own: &Sighting) -> Result<()> {
         return Ok(());
     };
     let (original, copy) = (&list.data_directory, absolute(&config.data));
-    let file_id = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    let file_id = |path: &Path| check_responds(path).and_then(|()| path.metadata()).ok().map(|it| (it.dev(), it.ino()));
     let is_another = *original != copy && file_id(original) != file_id(&copy);
     if is_another && ledger::read_list(original, &owner(config)).is_some() {
         bail!(UsageError(format!(

@@ -41,6 +41,8 @@ pub use preflight::check_files;
 pub use recovery::{RecoveryReport, RecoveryRequest, StopsForRecovery, cancel_recovery, recover};
 pub use replication::replication_config;
 
+pub use crate::metadata_copies::{WatchedDisks, leave_out_silent_disks};
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -226,6 +228,11 @@ impl RunningNode {
     /// The paths of the node's disks.
     pub fn disk_paths(&self) -> Vec<std::path::PathBuf> {
         self.storage.copies.disk_paths()
+    }
+
+    /// The node's disks, for a thread that watches for hangs.
+    pub fn watched_disks(&self) -> WatchedDisks {
+        WatchedDisks { copies: Arc::downgrade(&self.storage.copies), volumes: Arc::downgrade(&self.storage.volumes) }
     }
 
     /// Whether the datacenter has other nodes.

@@ -9,6 +9,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown, lch
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use meridian_env::disk::check_responds;
 use rustix::fs::Mode;
 
 /// Permissions of the group and of others.
@@ -71,6 +72,7 @@ fn tighten_one(path: &Path, metadata: &std::fs::Metadata) -> io::Result<()> {
 /// Writes a file atomically. A new file is readable only by the owner of its directory.
 #[allow(clippy::disallowed_methods, reason = "the file belongs to a command, not to a running node")]
 pub fn write_atomically(path: &Path, content: &[u8]) -> Result<()> {
+    check_responds(path).with_context(|| format!("write {}", path.display()))?;
     // The parent of a bare file name is the empty path, which can't be opened.
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let partial = path.with_extension("partial");
@@ -90,6 +92,7 @@ pub fn write_atomically(path: &Path, content: &[u8]) -> Result<()> {
 /// Creates a directory with its parents. If the caller is root, each new directory gets the owner of its parent
 /// directory, because the node runs as that owner. `write_atomically` does the same for files.
 pub fn create_directory(path: &Path) -> Result<()> {
+    check_responds(path).with_context(|| format!("create {}", path.display()))?;
     if path.is_dir() {
         return Ok(());
     }
@@ -124,7 +127,9 @@ fn keep_owner(file: &std::fs::File, path: &Path, parent: &Path) {
 /// Deletes a file, so that it stays deleted after a power failure.
 #[allow(clippy::disallowed_methods, reason = "it holds no data, and the caller stops after a failure")]
 pub fn remove_durably(path: &Path) -> Result<()> {
-    std::fs::remove_file(path).with_context(|| format!("delete {}", path.display()))?;
+    check_responds(path)
+        .and_then(|()| std::fs::remove_file(path))
+        .with_context(|| format!("delete {}", path.display()))?;
     let parent = path.parent().unwrap_or(Path::new("."));
     std::fs::File::open(parent).and_then(|dir| dir.sync_all()).with_context(|| format!("sync {}", parent.display()))
 }

@@ -13,6 +13,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use meridian_env::disk::check_responds;
 use meridian_types::{RecordKind, decode_record, encode_record};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -72,12 +73,19 @@ struct Held {
     content: Vec<u8>,
 }
 
+/// Whether `ready.json` can be read in a directory.
+pub(crate) fn has_configuration(directory: &Path) -> bool {
+    check_responds(directory).and_then(|()| std::fs::read(directory.join(READY))).is_ok()
+}
+
 pub(crate) fn record_of(directory: &Path) -> Option<Record> {
+    check_responds(directory).ok()?;
     decode_record(RecordKind::ServerFiles, &std::fs::read(directory.join(RECORD)).ok()?).ok()
 }
 
 /// Where the file system of a directory is mounted.
 pub(crate) fn mount_of(directory: &Path) -> io::Result<Mounted> {
+    check_responds(directory)?;
     let real = directory.canonicalize()?;
     let device = real.metadata()?.dev();
     let same = real.ancestors().take_while(|path| path.metadata().is_ok_and(|it| it.dev() == device));
@@ -99,6 +107,7 @@ fn changed_ns(metadata: &std::fs::Metadata) -> i64 {
 
 impl Listing {
     fn read(directory: &Path) -> io::Result<Self> {
+        check_responds(directory)?;
         let mut names = vec![READY.to_owned()];
         for folder in FOLDERS {
             match std::fs::read_dir(directory.join(folder)) {

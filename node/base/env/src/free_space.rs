@@ -21,6 +21,7 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
 /// # Errors
 /// The system's error for the path.
 pub fn size_bytes(path: &Path) -> io::Result<u64> {
+    crate::disk::check_responds(path)?;
     let stat = rustix::fs::statvfs(path)?;
     Ok(stat.f_blocks.saturating_mul(stat.f_frsize))
 }

@@ -29,6 +29,7 @@ const BUCKET_LOGS_SECONDS: u64 = 5;
 
 /// Runs the cluster until it receives a signal to stop.
 pub async fn dev(args: &DevArgs, ready_file: Option<&Path>) -> Result<ExitCode> {
+    super::stand_in::take_over().await?;
     let started = Instant::now();
     let mut stop = StopSignals::listen()?;
     let directory = args.dir.clone().unwrap_or_else(development_directory);

@@ -1,5 +1,5 @@
 //! Restarts the program within the same process, after a full disk has stopped a part of a node, to repair a damaged
-//! metadata store, to use the other copy of the metadata, or for a recovery.
+//! metadata store, to use the other copy of the metadata, to leave out a disk that hangs, or for a recovery.
 //!
 //! RocksDB, raft and the node's clock (which saves its state in a file) can't continue after a write has failed because
 //! the disk was full. Reopening them would require dropping everything that refers to them. `exec` is simpler: it ends
@@ -11,6 +11,7 @@
 //! A restart happens only when there is free space again. Two restarts are at
 //! least `INTERVAL_MIN` apart. A signal to stop ends the process even during a restart.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -19,12 +20,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use meridian_env::disk::{SILENT_ROUNDS_MIN, check_responds};
 use meridian_env::{BALLAST_BYTES, DiskRoom, Room, free_bytes, says_no_space};
 use meridian_server::identity::METADATA;
 use meridian_server::node::RunningNode;
 use meridian_store::is_marked_damaged;
 use meridian_volume::DISK_RESERVE_BYTES;
+use parking_lot::Mutex;
 
+use super::stand_in;
 use crate::signals::StopSignals;
 
 /// The free space that a node needs to start. The ballast, a file that only reserves space, is larger than this amount.
@@ -45,6 +49,15 @@ const EARLIER_DISKS: &str = "MERIDIAN_EARLIER_DISKS";
 /// The disks that the nodes of this process had before it started again.
 pub fn earlier_disks() -> Vec<PathBuf> {
     std::env::var_os(EARLIER_DISKS).map(|paths| std::env::split_paths(&paths).collect()).unwrap_or_default()
+}
+
+/// Set if the last program has ended because of a hang, so that the next does not wait as long again.
+const AFTER_HANG: &str = "MERIDIAN_AFTER_HANG";
+const SILENT_ROUNDS_AFTER_HANG: u32 = 5;
+
+/// For how many rounds this start waits for a disk.
+pub fn silent_rounds() -> u32 {
+    if std::env::var_os(AFTER_HANG).is_some() { SILENT_ROUNDS_AFTER_HANG } else { SILENT_ROUNDS_MIN }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -74,9 +87,13 @@ impl Restart {
         restart
     }
 
+    fn responding(&self) -> impl Iterator<Item = &(PathBuf, DiskRoom)> {
+        self.disks.iter().filter(|(data, _)| check_responds(&data.join(METADATA)).is_ok())
+    }
+
     /// Whether a store has been marked as damaged since the last call.
     fn is_newly_damaged(&self) -> bool {
-        let is_damaged = self.disks.iter().any(|(data, _)| is_marked_damaged(&data.join(METADATA)));
+        let is_damaged = self.responding().any(|(data, _)| is_marked_damaged(&data.join(METADATA)));
         !self.was_damaged.swap(is_damaged, Ordering::Relaxed) && is_damaged
     }
 
@@ -98,7 +115,7 @@ impl Restart {
 
     /// Whether there is room for a start on every disk. Deletes the ballast file of a disk that is almost full.
     fn has_room(&self) -> bool {
-        self.disks.iter().all(|(data, room)| {
+        self.responding().all(|(data, room)| {
             // Check each directory, because metadata and volumes may be on different disks.
             let parts = [data.clone(), data.join(METADATA), data.join("volumes")];
             let has_room = |part: &PathBuf| !part.exists() || free_bytes(part).is_ok_and(|free| free >= FREE_BYTES_MIN);
@@ -147,27 +164,38 @@ impl Restart {
 /// When the program can't be started.
 pub async fn again(nodes: Vec<RunningNode>, stop: &mut StopSignals) -> Result<ExitCode> {
     tracing::warn!("starting again in place");
-    let disks: std::collections::BTreeSet<PathBuf> =
-        nodes.iter().flat_map(RunningNode::disk_paths).chain(earlier_disks()).collect();
-    let disks = std::env::join_paths(disks).ok().filter(|paths| !paths.is_empty()).map(|paths| (EARLIER_DISKS, paths));
+    let disks = nodes.iter().flat_map(RunningNode::disk_paths).collect();
     let stopped = futures::future::join_all(nodes.into_iter().map(RunningNode::stop));
     if tokio::time::timeout(STOP_MAX, stopped).await.is_err() {
         tracing::warn!("a part of the node did not stop in time; the restart will recover as after a crash");
     }
-    let mut arguments = std::env::args_os();
-    let name = arguments.next().unwrap_or_else(|| OsString::from("meridian"));
-    let arguments: Vec<OsString> = arguments.collect();
-    // An upgrade may have replaced the program file. The running program is then still available below /proc.
-    let programs = [std::env::current_exe().ok(), Some(PathBuf::from("/proc/self/exe"))];
+    exec(disks, false, stop).await
+}
+
+/// Replaces the program, unless the process has received a signal to stop. `disks` are those of its nodes.
+pub(super) async fn exec(disks: Vec<PathBuf>, is_after_hang: bool, stop: &mut StopSignals) -> Result<ExitCode> {
+    static ONLY_THREAD: Mutex<()> = Mutex::new(());
     if stop.was_received().await {
         tracing::info!("stopped by a signal; the restart is cancelled");
         return Ok(ExitCode::SUCCESS);
     }
-    let mut failed = None;
-    for program in programs.into_iter().flatten().filter(|program| program.exists()) {
-        failed = Some(Command::new(program).arg0(&name).args(&arguments).envs(disks.clone()).exec());
-    }
-    let failed = failed.unwrap_or_else(|| std::io::ErrorKind::NotFound.into());
+    let _only_thread = ONLY_THREAD.lock();
+    let disks: BTreeSet<PathBuf> = disks.into_iter().chain(earlier_disks()).collect();
+    let disks = std::env::join_paths(disks).ok().filter(|paths| !paths.is_empty()).map(|paths| (EARLIER_DISKS, paths));
+    let command = |program: &PathBuf| {
+        let mut arguments = std::env::args_os();
+        let mut command = Command::new(program);
+        command.arg0(arguments.next().unwrap_or_else(|| OsString::from("meridian"))).args(arguments);
+        command.envs(disks.clone()).env_remove(AFTER_HANG).envs(is_after_hang.then_some((AFTER_HANG, "1")));
+        command
+    };
+    // An upgrade may have replaced the program file. The running program is then still available below /proc.
+    let running = PathBuf::from("/proc/self/exe");
+    let programs = std::env::current_exe().ok().into_iter().chain([running.clone()]).filter(|it| it.exists());
+    let mut commands: Vec<Command> = programs.map(|program| command(&program)).collect();
+    let stand_in = (is_after_hang || stand_in::has_blocked_thread()).then(|| command(&running));
+    stand_in::prepare(&mut commands, stand_in);
+    let failed = commands.iter_mut().map(CommandExt::exec).fold(std::io::ErrorKind::NotFound.into(), |_, last| last);
     Err(anyhow::Error::from(failed).context("the program can't start itself again; start the node"))
 }
 

@@ -5,12 +5,14 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::Result;
+use meridian_env::disk::{check_responds, leave_out_silent};
+use meridian_env::simulation::is_simulated;
 use meridian_env::{Drives, local_disk};
 use meridian_server::setup::returning::renew_ready_keys;
 use meridian_server::setup::single_node::{ServerDirectory, ServerOptions, ServerTls};
 
-use super::Notice;
 use super::minio_environment::MinioEnvironment;
+use super::{Notice, restart};
 use crate::arguments::ConnectionArgs;
 use crate::arguments::server::ServerArgs;
 use crate::output::{remark, say, say_json};
@@ -18,6 +20,7 @@ use crate::signals::StopSignals;
 
 /// Runs the node until it receives a signal to stop.
 pub async fn server(args: &ServerArgs, connection: &ConnectionArgs) -> Result<ExitCode> {
+    super::stand_in::take_over().await?;
     let (started, stop) = (Instant::now(), StopSignals::listen()?);
     let minio = MinioEnvironment::read()?;
     let unused = minio.check(args)?;
@@ -28,7 +31,11 @@ pub async fn server(args: &ServerArgs, connection: &ConnectionArgs) -> Result<Ex
         remark(format!("warning: these variables have no effect: {}; see `meridian server --help`", unused.join(", ")));
     }
     let directories = minio.directories(args)?;
-    let directory = ServerDirectory::open_all(&directories, &super::restart::earlier_disks(), &options)?;
+    let earlier = restart::earlier_disks();
+    if directories.len() + earlier.len() > 1 && !is_simulated() {
+        leave_out_silent(&[directories.as_slice(), &earlier].concat(), restart::silent_rounds());
+    }
+    let directory = ServerDirectory::open_all(&directories, &earlier, &options)?;
     let root = &directory.config.server.as_ref().map_or(&directories[0], |server| &server.root).clone();
     // A path is printed as it was given.
     let root = directories.iter().find(|it| std::path::absolute(it).is_ok_and(|it| it == *root)).unwrap_or(root);
@@ -75,7 +82,7 @@ async fn learn_cluster(directory: ServerDirectory, path: &Path, mut stop: StopSi
         () = stop.received() => return Ok(ExitCode::SUCCESS),
     };
     directory.adopt(path, &said)?;
-    super::restart::again(Vec::new(), &mut stop).await
+    restart::again(Vec::new(), &mut stop).await
 }
 
 fn options(args: &ServerArgs, connection: &ConnectionArgs, minio: &MinioEnvironment) -> Result<ServerOptions> {
@@ -127,7 +134,8 @@ fn welcome(directory: &ServerDirectory, path: &Path, directories: &[PathBuf], sh
 
 /// What the directories of a single node survive.
 fn protection(directories: &[PathBuf]) -> &'static str {
-    if directories.iter().any(|directory| !directory.join("ready.json").exists()) {
+    if directories.iter().any(|directory| check_responds(directory).is_err() || !directory.join("ready.json").exists())
+    {
         return "Notice: not all directories are in use; see `meridian disk list` and `meridian status`.\n";
     }
     let drives: Vec<Drives> = directories.iter().map(|directory| local_disk().drives(directory)).collect();

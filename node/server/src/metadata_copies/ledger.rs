@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use meridian_env::disk::{HOLE_ALIGNMENT, read_file, replace_file};
+use meridian_env::disk::{HOLE_ALIGNMENT, check_responds, read_file, replace_file};
 use meridian_env::{DiskError, local_disk};
 use meridian_store::{has_damaged_table, store_exists};
 use meridian_types::{RecordKind, decode_front, decode_record, encode_record};
@@ -27,7 +27,7 @@ pub(super) struct Ledger {
     /// Names the cluster, the datacenter and the node. The files of another owner are ignored.
     pub owner: String,
     /// Directories outside the node's disks, from which it finds them when its data directory is lost.
-    hints: Vec<PathBuf>,
+    pub hints: Vec<PathBuf>,
     state: Mutex<State>,
 }
 
@@ -82,7 +82,7 @@ pub(super) fn sight(directory: &Path, owner: &str, is_data_directory: bool) -> S
     let has_list = |name: &str| {
         content(&directory.join(name)).is_some_and(|bytes| decode_front::<()>(RecordKind::DiskList, &bytes).is_ok())
     };
-    let has_store = store_exists(&directory.join(METADATA));
+    let has_store = check_responds(&directory.join(METADATA)).is_ok() && store_exists(&directory.join(METADATA));
     let is_own = mark.is_some() || (has_store && (is_data_directory || is_forced));
     let disk = directory.parent().filter(|_| mark.is_some() && !is_data_directory);
     Sighting {

@@ -382,8 +382,8 @@ pub async fn confirm(
 /// Removes the bootstrap mark once the datacenter is bootstrapped. Otherwise, if this disk were lost later, this node
 /// could found the datacenter again by itself.
 fn forget_bootstrap(mark: &Path) {
-    match std::fs::remove_file(mark) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
+    match meridian_env::disk::check_responds(mark).and_then(|()| std::fs::remove_file(mark)) {
+        Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::TimedOut) => {
             tracing::warn!(%error, file = %mark.display(), "delete this file: while it exists, a node whose disk was \
                 lost may assume that its datacenter is new");
         }

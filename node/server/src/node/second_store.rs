@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use meridian_env::disk::check_responds;
 use meridian_env::local_disk;
 use meridian_types::{RecordKind, Timestamp, decode_record, encode_record};
 
@@ -68,7 +69,7 @@ pub(super) fn record(data: &Path, date: Timestamp, known_through: Timestamp, dis
 
 /// The directories in `data` that have `file`.
 fn directories(data: &Path, file: &str) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(data).into_iter().flatten().flatten();
+    let entries = check_responds(data).and_then(|()| std::fs::read_dir(data)).into_iter().flatten().flatten();
     let named = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX));
     let mut found: Vec<PathBuf> = named.map(|entry| entry.path()).filter(|path| path.join(file).exists()).collect();
     found.sort();
@@ -97,7 +98,7 @@ pub(super) async fn prepare(config: NodeConfig) -> Result<NodeConfig> {
 
 /// Whether this data directory is that of a second store.
 pub(super) fn is_set_aside(data: &Path) -> bool {
-    data.join(VERDICT).exists()
+    check_responds(data).is_ok() && data.join(VERDICT).exists()
 }
 
 /// The same node without other datacenters, on other ports, and for clients of this machine only.
@@ -121,6 +122,7 @@ fn apart(mut config: NodeConfig) -> Result<NodeConfig> {
         bootstrap_mark: config.data.join(crate::config::BOOTSTRAP_MARK),
         disks: Vec::new(),
         server: None,
+        earlier_disks: Vec::new(),
         client_tls: None,
         access_log: None,
         traces: None,

@@ -19,7 +19,7 @@ use crate::config::ServerDisks;
 use crate::metadata_copies::MetadataCopies;
 use crate::node::recovery::Signal;
 use crate::private_files::create_directory;
-use crate::server_files::{READY, erase, exchange, record_of};
+use crate::server_files::{erase, exchange, has_configuration, record_of};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -105,7 +105,7 @@ impl Configuration {
                 directories.insert(disk.path.clone());
             }
         }
-        let has_files = |directory: &PathBuf| std::fs::read(directory.join(READY)).is_ok();
+        let has_files = |directory: &PathBuf| has_configuration(directory);
         if !has_files(root) && directories.iter().any(has_files) {
             tracing::error!(directory = %root.display(), "the configuration is gone; the node starts again");
             self.restart.send_replace(true);
@@ -122,7 +122,7 @@ impl Configuration {
     /// volumes stays as it is.
     fn erase_first(&self) -> Result<()> {
         let first = &self.server.first;
-        if !first.join(READY).exists() || !matches!(self.data.join("volumes/disk.identity").try_exists(), Ok(false)) {
+        if !has_configuration(first) || !matches!(self.data.join("volumes/disk.identity").try_exists(), Ok(false)) {
             return Ok(());
         }
         // Other removed disks keep this folder too. Without it, the next start would take the directory for a new one.

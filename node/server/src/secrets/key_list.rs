@@ -78,7 +78,8 @@ impl KeyList {
     /// The errors of `load`, of writing, and of `change`. After an error of `change`, nothing is written.
     pub fn update<T>(path: &Path, change: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         let lock_path = path.with_extension("lock");
-        let lock = std::fs::File::create(&lock_path).with_context(|| format!("create {}", lock_path.display()))?;
+        let lock = meridian_env::disk::check_responds(path).and_then(|()| std::fs::File::create(&lock_path));
+        let lock = lock.with_context(|| format!("create {}", lock_path.display()))?;
         lock.lock().with_context(|| format!("lock {}", lock_path.display()))?;
         let mut list = Self::load(path)?;
         let before = list.clone();

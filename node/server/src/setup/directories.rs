@@ -10,6 +10,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
+use meridian_env::disk::check_responds;
 use meridian_volume::DISKS_MAX;
 
 use crate::UsageError;
@@ -39,6 +40,16 @@ struct Seen {
 
 impl Seen {
     fn of(path: &Path) -> Self {
+        if let Err(error) = check_responds(path) {
+            let content = Content::Unreadable(error.to_string());
+            return Self {
+                path: path.to_owned(),
+                content,
+                cluster: None,
+                has_volumes: false,
+                has_data_directory: false,
+            };
+        }
         // The kernel may still know the names on a dead disk, so files are read.
         let has = |name: &str| match std::fs::read(path.join(name)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
@@ -106,12 +117,12 @@ impl ServerDirectory {
         // The other directories of the store are still its disks, and one of them may be the first.
         let mut others: Vec<Seen> = record.mounts.keys().map(|path| Seen::of(Path::new(path))).collect();
         others.retain(|seen| seen.cluster.is_some() && (cluster.is_none() || seen.cluster == cluster));
-        others.retain(|seen| all.iter().all(|given| given.path.canonicalize().ok() != seen.path.canonicalize().ok()));
+        others.retain(|seen| all.iter().all(|given| resolved(&given.path) != resolved(&seen.path)));
         // A copy leaves the directories of its original alone. `MetadataCopies::find` refuses it if it needs them.
         let has_data_directory = |seen: &Seen| seen.has_data_directory;
         if !(all.iter().any(has_data_directory) && others.iter().any(has_data_directory)) {
             for seen in others {
-                if all.iter().all(|other| other.path.canonicalize().ok() != seen.path.canonicalize().ok()) {
+                if all.iter().all(|other| resolved(&other.path) != resolved(&seen.path)) {
                     all.push(seen);
                 }
             }
@@ -169,6 +180,11 @@ impl ServerDirectory {
     }
 }
 
+/// The path without links, as far as its disk can be asked.
+fn resolved(path: &Path) -> PathBuf {
+    check_responds(path).and_then(|()| path.canonicalize()).unwrap_or_else(|_| path.to_owned())
+}
+
 /// Makes the paths absolute.
 fn checked_paths(given: &[PathBuf]) -> Result<Vec<PathBuf>> {
     if !(1..=DISKS_MAX).contains(&given.len()) {
@@ -178,7 +194,7 @@ fn checked_paths(given: &[PathBuf]) -> Result<Vec<PathBuf>> {
     let mut real = BTreeSet::<PathBuf>::new();
     for path in given {
         let absolute: PathBuf = std::path::absolute(path)?.components().collect();
-        let resolved = absolute.canonicalize().unwrap_or_else(|_| absolute.clone());
+        let resolved = resolved(&absolute);
         if let Some(other) = real.iter().find(|other| other.starts_with(&resolved) || resolved.starts_with(other)) {
             let advice = "give each directory once, and none inside another";
             bail!(UsageError(format!("{} and {} overlap; {advice}", other.display(), path.display())));

@@ -57,7 +57,7 @@ impl Drives {
 
     /// Asks the kernel. `path` must exist.
     pub(super) fn of_real(path: &Path) -> Self {
-        let Ok(metadata) = path.metadata() else { return Self::default() };
+        let Ok(metadata) = super::check_responds(path).and_then(|()| path.metadata()) else { return Self::default() };
         let number = format!("{}:{}", rustix::fs::major(metadata.dev()), rustix::fs::minor(metadata.dev()));
         let read = |file| std::fs::read_to_string(file).unwrap_or_default();
         let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());

@@ -17,6 +17,7 @@ mod fault;
 mod on_demand;
 mod poison;
 mod real;
+mod silence;
 mod simulated;
 
 use std::fmt::Debug;
@@ -30,6 +31,7 @@ pub use drives::{Drives, depth_in_file_system};
 pub use fault::{Fault, FaultFileSystem};
 pub use on_demand::OnDemandFileSystem;
 pub use real::RealFileSystem;
+pub use silence::{SILENT_ROUNDS_MIN, await_response, check_responds, find_silent, leave_out_silent};
 pub use simulated::SimulatedFileSystem;
 
 /// Why a file operation failed.

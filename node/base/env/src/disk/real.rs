@@ -17,7 +17,7 @@ use rustix::fs::{Advice, FallocateFlags, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 
 use super::poison::Poison;
-use super::{DiskError, DiskFile, Drives, FileSystem};
+use super::{DiskError, DiskFile, Drives, FileSystem, check_responds};
 
 /// The maximum number of pieces in one vectored write (IOV_MAX of Linux).
 const PIECES_MAX: usize = 1024;
@@ -41,8 +41,13 @@ impl RealFileSystem {
 
     /// Space that is reserved for the superuser does not count.
     pub(crate) fn available_bytes(path: &Path) -> io::Result<u64> {
+        check_responds(path)?;
         let stat = rustix::fs::statvfs(path)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    }
+
+    fn check_writable(&self, act: &'static str, path: &Path) -> Result<(), DiskError> {
+        self.poison.check(act, path).and_then(|()| check_reachable(act, path))
     }
 
     fn file(&self, file: File, path: &Path) -> Arc<dyn DiskFile> {
@@ -50,24 +55,30 @@ impl RealFileSystem {
     }
 }
 
+fn check_reachable(act: &'static str, path: &Path) -> Result<(), DiskError> {
+    check_responds(path).map_err(|error| DiskError::io(act, path, error))
+}
+
 impl FileSystem for RealFileSystem {
     fn create(&self, path: &Path) -> Result<Arc<dyn DiskFile>, DiskError> {
-        self.poison.check("create", path)?;
+        self.check_writable("create", path)?;
         let file = OpenOptions::new().read(true).write(true).create_new(true).open(path);
         Ok(self.file(file.map_err(|error| DiskError::io("create", path, error))?, path))
     }
 
     fn open(&self, path: &Path) -> Result<Arc<dyn DiskFile>, DiskError> {
+        check_reachable("open", path)?;
         let file = OpenOptions::new().read(true).write(true).open(path);
         Ok(self.file(file.map_err(|error| DiskError::io("open", path, error))?, path))
     }
 
     fn create_directory(&self, path: &Path) -> Result<(), DiskError> {
-        self.poison.check("create directory", path)?;
+        self.check_writable("create directory", path)?;
         std::fs::create_dir_all(path).map_err(|error| DiskError::io("create directory", path, error))
     }
 
     fn list(&self, directory: &Path) -> Result<Vec<String>, DiskError> {
+        check_reachable("list", directory)?;
         let failed = |error| DiskError::io("list", directory, error);
         let mut names = Vec::new();
         for entry in std::fs::read_dir(directory).map_err(failed)? {
@@ -83,12 +94,12 @@ impl FileSystem for RealFileSystem {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskError> {
-        self.poison.check("rename", from)?;
+        self.check_writable("rename", from)?;
         std::fs::rename(from, to).map_err(|error| DiskError::io("rename", from, error))
     }
 
     fn remove(&self, path: &Path) -> Result<(), DiskError> {
-        self.poison.check("remove", path)?;
+        self.check_writable("remove", path)?;
         match std::fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(DiskError::io("remove", path, error)),
             _ => Ok(()),
@@ -96,13 +107,13 @@ impl FileSystem for RealFileSystem {
     }
 
     fn sync_directory(&self, directory: &Path) -> Result<(), DiskError> {
-        self.poison.check("sync directory", directory)?;
+        self.check_writable("sync directory", directory)?;
         let handle = File::open(directory).map_err(|error| DiskError::io("open directory", directory, error))?;
         handle.sync_all().map_err(|error| self.poison.after_sync(DiskError::io("sync directory", directory, error)))
     }
 
     fn device_number(&self, path: &Path) -> Option<u64> {
-        Some(std::fs::metadata(path).ok()?.dev())
+        Some(check_responds(path).and_then(|()| std::fs::metadata(path)).ok()?.dev())
     }
 
     fn drives(&self, path: &Path) -> Drives {
