@@ -16,7 +16,7 @@ from pathlib import Path
 import stores
 
 PEERS, SHAPES, LINK = "Three nodes", "Shapes of Meridian", "Two sites of one node"
-BUSY = "Three nodes, 128 clients"
+BUSY, DISKS = "Three nodes, 128 clients", "One node with four disks"
 REST = "a node at rest, % of a core"
 PLOTS = [
     ("peers.svg", PEERS, "CPU time for each operation"),
@@ -82,9 +82,13 @@ def setups():
     builds = [("Meridian", meridian)] + [("Meridian, before", before)] * bool(ARGS.before)
     peers = [("Garage, no fsync", partial(stores.garage, fsync=False))]
     peers += [("Garage, fsync", partial(stores.garage, fsync=True)), ("SeaweedFS, no fsync", stores.seaweedfs)]
+    server = partial(stores.meridian_server, binary=ARGS.meridian)
+    yield PEERS, "Meridian, grown", partial(server, nodes=3), partial(costs, sizes=SIZES)
     for name, start in [*builds, *peers, ("MinIO", stores.minio)]:
         yield PEERS, name, start, partial(costs, sizes=SIZES)
         yield BUSY, name, start, many_clients
+    yield DISKS, "Meridian", partial(server, disks=4), partial(costs, sizes=SIZES)
+    yield DISKS, "MinIO", partial(stores.minio_drives, disks=4), partial(costs, sizes=SIZES)
     for name, start in builds:
         yield SHAPES, name.replace("Meridian", "1 node"), partial(start, nodes=1), small
     yield SHAPES, "3 nodes", meridian, small

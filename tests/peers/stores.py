@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from functools import partial
 from pathlib import Path
 
 PACKAGES = {"minio": "minio-server", "mc": "minio-client", "weed": "seaweedfs", "garage": "garage"}
@@ -103,6 +104,23 @@ def meridian(cluster, binary, nodes=3, datacenters=1, partitions=16, round_trip_
         cluster.wait_for_copies = lambda _: run(binary, *wait, "--ready-file", root / "ready.json")
 
 
+def meridian_server(cluster, binary, disks=1, nodes=1):
+    """Begins as the README does, and grows to `nodes` by commands."""
+    directories = [cluster.directory / f"d{number}" for number in range(disks)]
+    words = ["--address", f"{HOST}:{cluster.base}", "--peer-address", f"{HOST}:{cluster.base + 2}"]
+    keys = {"MERIDIAN_ACCESS_KEY": cluster.keys[0], "MERIDIAN_SECRET_KEY": cluster.keys[1]}
+    cluster.start(binary, "server", *directories, *words, env=keys)
+    command = partial(run, binary, env={"MERIDIAN_DATA": str(directories[0])})
+    once_started(partial(command, "ready"))
+    for number in range(2, nodes + 1):
+        place = ["--address", HOST, "--port", cluster.base + 10 * (number - 1)]
+        once_started(partial(command, "node", "add", f"dc-a-{number}", *place))
+        cluster.start(binary, "node", "--config", directories[0] / f"dc-a/dc-a-{number}/node.toml")
+    once_started(partial(command, "status"))
+    ready = json.loads((directories[0] / "ready.json").read_text())
+    cluster.nodes, cluster.endpoints = nodes, [node["s3"] for node in ready["datacenters"][0]["nodes"]]
+
+
 def garage(cluster, fsync):
     commands = []
     for node in range(3):
@@ -167,6 +185,11 @@ def minio(cluster):
     cluster.endpoints = [f"http://{HOST}:{port}" for port in ports]
     for port in ports:
         start_minio(cluster, port, *[f"http://{HOST}:{other}{cluster.directory}/{other}" for other in ports])
+
+
+def minio_drives(cluster, disks):
+    cluster.nodes, cluster.endpoints = 1, [f"http://{HOST}:{cluster.base}"]
+    start_minio(cluster, cluster.base, f"{cluster.directory}/d{{1...{disks}}}")
 
 
 def minio_sites(cluster, round_trip_ms):
