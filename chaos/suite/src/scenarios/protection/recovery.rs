@@ -16,7 +16,11 @@ use crate::testbed::{BULK_CUT, DiskChange};
 pub fn all() -> Vec<Scenario> {
     vec![
         scenario!(four_of_fourteen_nodes_destroyed, coded(1, 14).groups(4).code([0, 0, 2])),
-        scenario!(recovery_from_a_survivor_that_was_cut_off, shape(1, 5).groups(4), RecoveryTrustsChunks),
+        scenario!(
+            recovery_from_a_survivor_that_was_cut_off,
+            shape(1, 5).groups(4).with("timing", "repair_after_ms", 20_000),
+            RecoveryTrustsChunks
+        ),
         scenario!(recovery_keeps_a_name_of_each_renamed_object, shape(1, 5).groups(4), SlowVoterIgnored),
         scenario!(recovery_undoes_deletes_with_their_bytes, shape(1, 5).groups(4), SlowVoterIgnored),
         scenario!(recovery_shortens_a_snapshot, shape(1, 5).groups(4), LostSnapshotServed),
@@ -91,46 +95,56 @@ async fn four_of_fourteen_nodes_destroyed(scene: Scene<'_>) -> Result<()> {
     replace(scene, "dc-a-9", 1..5).await
 }
 
+async fn holds_first_group(scene: Scene<'_>, node: &str) -> bool {
+    let status = scene.json(node, "status").await;
+    rows(&status["partitions"]).any(|it| it["group"] == 0 && it["term"].is_u64())
+}
+
 /// The names of the nodes that have a replica of the first group, and those of the others.
 async fn holders_of_first_group(scene: Scene<'_>) -> (Vec<String>, Vec<String>) {
     let (mut holders, mut others) = (Vec::new(), Vec::new());
     for node in scene.nodes() {
-        let status = scene.json(&node.machine.name, "status").await;
-        let holds = rows(&status["partitions"]).any(|it| it["group"] == 0 && it["term"].is_u64());
+        let holds = holds_first_group(scene, &node.machine.name).await;
         if holds { &mut holders } else { &mut others }.push(node.machine.name.clone());
     }
     (holders, others)
 }
 
-/// One partition goes back to before some renames, and the others do not. The old names return beside the new ones,
-/// and deleting them must not free the bytes.
+/// One partition goes back to before some renames, and the others do not. Its survivor had lost its vote, so the rows
+/// of the renames are gone. The old names return beside the new ones, and deleting them must not free the bytes.
 async fn recovery_from_a_survivor_that_was_cut_off(scene: Scene<'_>) -> Result<()> {
     scene.begin().await?;
     let (holders, others) = holders_of_first_group(scene).await;
-    let (lost, used) = (holders[..2].join(","), &others[1]);
-    scene.put_all(used, "old", SIZES).await?;
+    // Each node keeps a copy of what it writes, and it is not known yet which one will survive.
+    for node in &others {
+        scene.put_all(node, &format!("{node}/old"), SIZES).await?;
+    }
     pass(5).await;
     let cut = scene.cut_off(&scene.at(&holders[2]))?;
+    pass(60).await;
+    let heir = usize::from(holds_first_group(scene, &others[1]).await);
+    let lost = [holders[0].as_str(), &holders[1], &others[heir]].join(",");
+    let used = &others[1 - heir];
+    let name = |folder: &str, size: usize| format!("{used}/{folder}/{size}");
     for size in SIZES {
-        let rename =
-            request("PUT", &format!("new/{size}?renameObject")).header("x-amz-rename-source", format!("old/{size}"));
-        scene.insist(used, rename).await?;
+        let rename = request("PUT", &format!("{}?renameObject", name("new", size)));
+        scene.insist(used, rename.header("x-amz-rename-source", name("old", size))).await?;
     }
     pass(90).await;
     scene.kill(&lost).await?;
     scene.heal_links(cut)?;
-    recover(scene, &others[0], &lost).await?;
-    scene.settle().await?;
-    let (old, new) = (scene.list(used, "old/").await?, scene.list(used, "new/").await?);
-    let twice: Vec<usize> =
-        SIZES.filter(|it| old.contains_key(&format!("old/{it}")) && new.contains_key(&format!("new/{it}"))).collect();
-    ensure!(!twice.is_empty(), "no rename is half undone: {old:?} {new:?}");
+    recover(scene, used, &lost).await?;
+    pass(60).await;
+    let listed = scene.list(used, &format!("{used}/")).await?;
+    let has_both = |size: &usize| ["old", "new"].iter().all(|folder| listed.contains_key(&name(folder, *size)));
+    let twice: Vec<usize> = SIZES.filter(has_both).collect();
+    ensure!(!twice.is_empty(), "no rename is half undone: {listed:?}");
     for size in &twice {
-        scene.insist(used, request("DELETE", &format!("old/{size}"))).await?;
+        scene.insist(used, request("DELETE", &name("old", *size))).await?;
     }
     pass(150).await;
     for size in twice {
-        scene.expect(used, &format!("new/{size}"), Some(size)).await?;
+        scene.expect(used, &name("new", size), Some(size)).await?;
     }
     Ok(())
 }
