@@ -96,7 +96,8 @@ impl Operation {
     }
 }
 
-/// See `RenameOperation::WriteOldName`. The object keeps its time of modification.
+/// See `RenameOperation::WriteOldName`. The object gets a new time of modification. With its old one it would count as
+/// imported, and lose against the tombstone in a datacenter that still has that.
 pub(super) fn write_old_name(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
@@ -114,10 +115,7 @@ pub(super) fn write_old_name(
         return Ok(Outcome::Refused(Refusal::NoSuchVersion));
     };
     let queued = keys::reclaim_version(after, bucket, &key, old.stamp);
-    let ObjectVersion { kind, original, .. } = replacement(&old, Some(&old));
-    if let Some(refusal) =
-        objects::store(apply, stamp, bucket, key, New { mode: VersionMode::Null, kind, original }, before)?
-    {
+    if let Some(refusal) = objects::store(apply, stamp, bucket, key, New::of(VersionMode::Null, old.kind), before)? {
         return Ok(refusal);
     }
     apply.view.delete(queued);
