@@ -2,6 +2,7 @@
 //! far more orders of events in a second than the simulation of whole clusters.
 
 mod boots;
+mod failover;
 mod forgetting;
 mod full_copy;
 mod holds;
@@ -34,6 +35,7 @@ macro_rules! model {
 
 pub const MODELS: &[Model] = &[
     model!(boots, UnconfirmedDiskVotes, UnusedDiskConfirms),
+    model!(failover, StandbyIgnoresEpoch, StandbyNotCaughtUp, MinorityChoosesView),
     model!(forgetting, SilentSurvivorIgnored),
     model!(
         full_copy,

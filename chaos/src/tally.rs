@@ -28,6 +28,8 @@ pub const CHECKS: &[&str] = &[
     "… writes refused without a copy",
     "C2 a webhook has every event in order (events-wait-for-accept)",
     "… events accepted by a webhook",
+    "C2 an heir has every acknowledged write",
+    "… reigns begun by a standby",
 ];
 
 /// Counters of the repair simulation: faults, then checkers.

@@ -34,6 +34,7 @@ mod site_time;
 mod stable;
 mod stream;
 mod survivors;
+mod views;
 mod watermark;
 
 pub use batch::{Batch, BatchError, CheckedBatch, check_batch};
@@ -58,4 +59,7 @@ pub use site_time::{ClockReading, DateDoubt, SharedTime, SiteTime, TimeNote, is_
 pub use stable::{MemberReport, SourceReport, StableTimes, StableView};
 pub use stream::{Effect, Event, HoldReason, Stream, StreamState};
 pub use survivors::{Difference, Remains, Survivors};
+pub use views::election::{Ballot, Count, Election, Motion, Vote, Votes};
+pub use views::keeping::{FAILOVER_MEMBERS_MIN, Outlook, Presence};
+pub use views::{Arrived, Confirmation, Reign, View};
 pub use watermark::{DataWatermark, RegistryReport, VolumeReport, WatermarkHold, meta_watermark};

@@ -312,6 +312,16 @@ pub enum Planted {
     TakeoverWithoutAgreement,
     /// The late writes of a deposed decider are merged by their stamps (`late-decisions-never-apply`).
     LateDecisionApplies,
+    /// Late writes take effect if they arrive in a full copy (`late-decisions-never-apply`).
+    CopiedLateDecisionApplies,
+    /// A decided write is acknowledged before the standbys have it (`standbys-have-decided-writes`).
+    StandbyNotAwaited,
+    /// A datacenter confirms a write under a view that it knows to be outdated (`standbys-have-decided-writes`).
+    StandbyIgnoresEpoch,
+    /// A datacenter becomes a standby without the earlier writes (`standbys-have-decided-writes`).
+    StandbyNotCaughtUp,
+    /// One vote less than a majority chooses a view (`standbys-have-decided-writes`).
+    MinorityChoosesView,
     /// A conditional delete wins against writes that it has not seen (`derived-follows-read`).
     MatchedDeleteIsOrdinary,
     /// A delete ends the losers of its key, also those that it has not seen (`no-quiet-loser`).
@@ -473,6 +483,11 @@ impl Planted {
         Planted::MandateBeforeWrites,
         Planted::TakeoverWithoutAgreement,
         Planted::LateDecisionApplies,
+        Planted::CopiedLateDecisionApplies,
+        Planted::StandbyNotAwaited,
+        Planted::StandbyIgnoresEpoch,
+        Planted::StandbyNotCaughtUp,
+        Planted::MinorityChoosesView,
         Planted::MatchedDeleteIsOrdinary,
         Planted::UnseenLoserDeleted,
         Planted::OwnersMerged,
