@@ -17,6 +17,7 @@ import stores
 
 PEERS, SHAPES, LINK = "Three nodes", "Shapes of Meridian", "Two sites of one node"
 BUSY, DISKS = "Three nodes, 128 clients", "One node with four disks"
+CONDITIONS = "Conditional writes"
 REST = "a node at rest, % of a core"
 PLOTS = [
     ("peers.svg", PEERS, "CPU time for each operation"),
@@ -49,7 +50,7 @@ def costs(cluster, sizes, clients=16):
         for workload in workloads:
             before = cluster.cpu_s()
             row = load(cluster, workload if size == "1 KiB" else f"large-{workload}", size, objects, clients)
-            if workload == "put" and cluster.wait_for_copies:
+            if workload in ("put", "create") and cluster.wait_for_copies:
                 cluster.wait_for_copies(objects)
             name = "LIST of 1,000" if workload == "list" else f"{workload.upper()} {size}"
             yield f"{name}, µs", (cluster.cpu_s() - before) / row["operations"] * 1e6
@@ -97,6 +98,11 @@ def setups():
     yield SHAPES, "3 sites of 3 nodes", partial(meridian, datacenters=3), small
     yield SHAPES, "3 sites, 50 ms apart", partial(meridian, datacenters=3, round_trip_ms=50), small
     sites = [(name, partial(start, nodes=1, datacenters=2)) for name, start in builds]
+    creating = partial(costs, sizes=[("1 KiB", 20000, ["create", "put", "get"])])
+    for name, start in sites:
+        yield CONDITIONS, f"{name}, two sites", partial(start, round_trip_ms=50), creating
+    for name, start in [*builds, ("MinIO", stores.minio)]:
+        yield CONDITIONS, f"{name}, three nodes", start, creating
     for name, start in [*sites, ("MinIO", stores.minio_sites)]:
         for delay in (0, 150):
             yield LINK, name, partial(start, round_trip_ms=delay), partial(transfer, round_trip_ms=delay)

@@ -7,6 +7,8 @@ use clap::ValueEnum;
 pub enum Workload {
     /// One S3 PUT per object; each object has `--size` bytes.
     Put,
+    /// As `put`, with `If-None-Match: *`. Each run adds new keys, `created-…`.
+    Create,
     /// S3 GET of the objects that `put` wrote.
     Get,
     /// A mix of S3 requests: 45% GET, 30% HEAD, 15% PUT and 10% DELETE.
@@ -38,6 +40,6 @@ impl Workload {
 
     /// Whether the workload writes each object once, however long that takes. The other workloads run for a fixed time.
     pub fn writes_once(self) -> bool {
-        matches!(self, Self::Put | Self::LargePut | Self::BlobPut)
+        matches!(self, Self::Put | Self::Create | Self::LargePut | Self::BlobPut)
     }
 }

@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use http::header::AUTHORIZATION;
+use http::header::{AUTHORIZATION, IF_NONE_MATCH};
+use http::request::Builder;
 use http::{Method, Request, StatusCode};
-use meridian_env::SystemClock;
+use meridian_env::{Clock, SystemClock};
 use meridian_rest::Assigned;
 use meridian_s3_client::{Signer, xml};
 use meridian_sigv4::{Credentials, PayloadClaim, PayloadHash};
@@ -77,14 +78,18 @@ pub struct Load {
     endpoints: Endpoints,
     bucket: String,
     signer: Signer,
+    /// Part of the keys of `create`, which must differ from those of earlier runs.
+    began_ms: u64,
     /// The results of `blob-put`: the URL of each blob by its number.
     blobs: Mutex<Vec<String>>,
 }
 
 impl Load {
     pub fn new(endpoints: Endpoints, bucket: String) -> Arc<Self> {
-        let signer = Signer::for_s3(endpoints.credentials.clone(), Arc::new(SystemClock::new()));
-        Arc::new(Self { endpoints, bucket, signer, blobs: Mutex::new(Vec::new()) })
+        let clock = SystemClock::new();
+        let began_ms = clock.wall().unix_ms();
+        let signer = Signer::for_s3(endpoints.credentials.clone(), Arc::new(clock));
+        Arc::new(Self { endpoints, bucket, signer, began_ms, blobs: Mutex::new(Vec::new()) })
     }
 
     /// Creates the bucket, unless the name is that of a past moment.
@@ -130,18 +135,17 @@ impl Load {
 
     /// An S3 request without a body.
     async fn send(&self, connections: &mut Connections, method: Method, url: &str) -> Result<ServerResponse> {
-        self.s3(connections, method, url, Content::default(), PayloadHash::of(&[])).await
+        let request = Request::builder().method(method).uri(url);
+        self.s3(connections, request, Content::default(), PayloadHash::of(&[])).await
     }
 
     async fn s3(
         &self,
         connections: &mut Connections,
-        method: Method,
-        url: &str,
+        request: Builder,
         body: Content,
         hash: PayloadHash,
     ) -> Result<ServerResponse> {
-        let request = Request::builder().method(method).uri(url);
         connections.call(self.signer.sign(request, &PayloadClaim::Hash(hash), body)?).await
     }
 
@@ -199,6 +203,7 @@ impl Client {
     async fn perform(&mut self, workload: Workload, turn: u64, number: u64) -> Result<(u64, bool)> {
         match workload {
             Workload::Put | Workload::LargePut => self.put(&url(&self.s3, workload, number), number).await,
+            Workload::Create => self.create(number).await,
             Workload::Mixed => self.mixed(turn, number).await,
             Workload::Get | Workload::LargeGet => self.get(workload, number).await,
             Workload::List => self.list(number).await,
@@ -223,9 +228,18 @@ impl Client {
     }
 
     async fn put(&mut self, url: &str, number: u64) -> Result<(u64, bool)> {
+        self.upload(Request::put(url), number).await
+    }
+
+    async fn create(&mut self, number: u64) -> Result<(u64, bool)> {
+        let url = format!("{}/created-{}-{number}", self.s3, self.load.began_ms);
+        self.upload(Request::put(url).header(IF_NONE_MATCH, "*"), number).await
+    }
+
+    async fn upload(&mut self, request: Builder, number: u64) -> Result<(u64, bool)> {
         let body = self.contents.of(number);
         let hash = self.contents.hash_of(&body);
-        expect(&self.load.s3(&mut self.connections, Method::PUT, url, body, hash).await?)?;
+        expect(&self.load.s3(&mut self.connections, request, body, hash).await?)?;
         Ok((self.volume.size, false))
     }
 

@@ -78,7 +78,7 @@ pub struct Storage {
 impl Storage {
     pub fn of(before: Disk, after: Disk, rows: &[Row]) -> Self {
         let of_us = |row: &&Row| row.target == rows[0].target;
-        let written = |row: &&Row| ["put", "large-put", "blob-put"].contains(&row.workload.as_str());
+        let written = |row: &&Row| ["put", "create", "large-put", "blob-put"].contains(&row.workload.as_str());
         let (mut data_bytes, mut objects_written) = (0, 0);
         for row in rows.iter().filter(of_us).filter(written) {
             data_bytes += row.bytes;
