@@ -863,6 +863,19 @@ def test_another_datacenter_takes_over_from_the_decider(console, tmp_path):
         nodes.client(node="dc-b-1").put_object(Bucket="tables", Key="lock", IfNoneMatch="*")
 
 
+def test_failover_is_switched_on(console, tmp_path):
+    with Nodes(tmp_path, "--datacenters", 3) as nodes:
+        nodes.start()
+        nodes.client().create_bucket(Bucket="tables")
+        one = console(nodes.keys, nodes.nodes["dc-a-1"]["rest"])
+        one.open_bucket("tables")
+        one.open("Settings")
+        one.press("Change failover")
+        one.dialog().get_by_label("takes over by itself").check()
+        one.press("Save", one.dialog())
+        expect(one.page.get_by_text("to dc-b or dc-c")).to_be_visible()
+
+
 def test_a_conversion_is_cancelled_after_a_dry_run(console, tmp_path):
     with Nodes(tmp_path, "--datacenters", 1, "--nodes", 3) as nodes:
         nodes.set("limits", coded_kib_min="1")

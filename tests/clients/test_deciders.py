@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
@@ -9,7 +10,7 @@ import pytest
 import requests
 from botocore.exceptions import ClientError
 from conftest import headers, refused
-from nodes import Nodes
+from nodes import Nodes, eventually
 from test_tools import tool
 
 CLAIM = {"Bucket": "tables", "IfNoneMatch": "*"}
@@ -107,6 +108,26 @@ def test_files_are_saved_without_the_decider(tmp_path):
         assert dav("PUT", "draft", data="two", headers={"If-None-Match": "*"}) == 412
         assert dav("MOVE", "draft", headers={"Destination": "/dav/tables/report", "Overwrite": "F"}) == 201
         assert far.get_object(Bucket="tables", Key="report")["Body"].read() == b"one"
+
+
+def test_conflicting_saves_appear_side_by_side(tmp_path):
+    with Nodes(tmp_path, "--datacenters", 2) as nodes:
+        nodes.start()
+        nodes.client().create_bucket(Bucket="files")
+        nodes.settle()
+        for here, there in [("dc-a-1", "dc-b-1"), ("dc-b-1", "dc-a-1")]:
+            nodes.kill(there)
+            if here not in nodes.processes:
+                nodes.start(here)
+            url = f"{nodes.nodes[here]['rest']}/dav/files/report.txt"
+            assert requests.put(url, auth=nodes.keys, data=here, timeout=30).status_code == 201
+        nodes.start("dc-a-1")
+        far = nodes.client(node="dc-b-1")
+        eventually(lambda: far.list_objects_v2(Bucket="files")["KeyCount"] == 2)
+        copy, winner = (row["Key"] for row in far.list_objects_v2(Bucket="files")["Contents"])
+        assert re.fullmatch(r"report \(conflict dc-a [-\d]+ [.\d]+Z\)\.txt", copy)
+        saved = [far.get_object(Bucket="files", Key=key)["Body"].read() for key in (copy, winner)]
+        assert saved == [b"dc-a-1", b"dc-b-1"]
 
 
 @pytest.mark.integration

@@ -469,6 +469,12 @@ impl Cluster {
         self.takeovers.borrow().iter().any(spans)
     }
 
+    /// Whether an old home may have had a write alone, when another datacenter took over or before it learned of that.
+    pub fn may_be_late(&self, write: &Call) -> bool {
+        let is_unknown = |at: Duration| self.arrived_at(at).is_none_or(|arrived| write.began < arrived);
+        self.takeovers.borrow().iter().any(|at| is_unknown(*at) && !self.has_settled(write.ended..*at))
+    }
+
     /// Whether datacenters have left, and some data can have no second one among the others.
     pub fn is_short_of_datacenters(&self) -> bool {
         self.has_shrunk.get() && (self.datacenters().len() < 2 || self.has_partial_copies())

@@ -50,11 +50,13 @@ pub enum Workload {
     /// It is drawn last, so it does not change the rest of a plan.
     #[value(skip)]
     Vdisks,
-    /// These two are drawn after all others.
+    /// These are drawn after all others.
     #[value(skip)]
     Names,
     #[value(skip)]
     Commits,
+    #[value(skip)]
+    FailoverCommits,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -520,6 +522,9 @@ impl Plan {
         }
         if random.chance(400) {
             plan.add_clients(Workload::Commits, random);
+        }
+        if plan.settings.datacenters >= 3 && random.chance(700) {
+            plan.add_clients(Workload::FailoverCommits, random);
         }
         plan
     }

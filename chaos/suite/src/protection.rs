@@ -26,6 +26,13 @@ const RESTART_TIME: Duration = Duration::from_secs(3);
 /// The check that clients raise by racing. It says nothing about protection, and has its own checker.
 pub const UNREVIEWED: &str = "conflicts-unreviewed";
 
+/// The check of a bucket with failover. Any fault may raise it, and it has its own checker.
+pub const NO_STANDBY: &str = "no-standby";
+
+fn has_own_checker(id: &str) -> bool {
+    [UNREVIEWED, NO_STANDBY].contains(&id)
+}
+
 /// The ids and subjects of the checks that a node shows.
 pub async fn checks_at(cluster: &Cluster, node: &Node) -> Vec<(String, String)> {
     let status = cluster.command_json(node, "status").await;
@@ -36,10 +43,10 @@ pub async fn checks_at(cluster: &Cluster, node: &Node) -> Vec<(String, String)> 
     }
 }
 
-/// Whether the output of `status` has checks, and each is `UNREVIEWED` or a line that `is_expected` accepts.
+/// Whether the output of `status` has checks, and each has its own checker or is a line that `is_expected` accepts.
 pub fn shows_only(status: &str, is_expected: impl Fn(&str) -> bool) -> bool {
     let mut shown = status.lines().filter(|it| it.starts_with("warning ") || it.starts_with("error ")).peekable();
-    shown.peek().is_some() && shown.all(|line| line.split(' ').nth(1) == Some(UNREVIEWED) || is_expected(line))
+    shown.peek().is_some() && shown.all(|line| line.split(' ').nth(1).is_some_and(has_own_checker) || is_expected(line))
 }
 
 /// The names of the files on each disk of a node that end with `ending`.
@@ -132,7 +139,7 @@ pub async fn restart_calmly(cluster: &Cluster) -> Result<()> {
                 break;
             }
             let mut shown = checks_at(cluster, other).await;
-            shown.retain(|(id, subject)| id != UNREVIEWED && subject != name && *subject != node.datacenter.name);
+            shown.retain(|(id, subject)| !has_own_checker(id) && subject != name && *subject != node.datacenter.name);
             check!(cluster, "C27", name, shown.is_empty(), "{} shows {shown:?}", other.machine.name);
             sleep(Duration::from_millis(500)).await;
         }
@@ -141,7 +148,7 @@ pub async fn restart_calmly(cluster: &Cluster) -> Result<()> {
         // As an operator does, wait until every node knows that it is back.
         let attempt = async || {
             for other in cluster.nodes() {
-                if let Some(shown) = checks_at(cluster, &other).await.iter().find(|(id, _)| id != UNREVIEWED) {
+                if let Some(shown) = checks_at(cluster, &other).await.iter().find(|(id, _)| !has_own_checker(id)) {
                     return Err(format!("{} still shows {shown:?}", other.machine.name));
                 }
             }

@@ -11,6 +11,7 @@ mod datacenters;
 mod deciders;
 mod disks;
 mod drives;
+mod failover;
 mod founding;
 mod history;
 mod imports;
@@ -91,6 +92,7 @@ pub fn all() -> Vec<Scenario> {
         conflicts::all,
         deciders::all,
         drives::all,
+        failover::all,
         founding::all,
         history::all,
         imports::all,

@@ -90,7 +90,9 @@ impl Workloads {
                     vdisks = Some(Rc::clone(&model));
                     model
                 }
-                Workload::Commits => Rc::new(commits::Commits::create(cluster).await?),
+                Workload::Commits | Workload::FailoverCommits => {
+                    Rc::new(commits::Commits::create(cluster, kind == Workload::FailoverCommits).await?)
+                }
                 Workload::Names => create_accounts(cluster).await.map(|()| Rc::<names::Names>::default())?,
                 Workload::Renames => {
                     create_bucket(cluster, "renames").await.map(|()| Rc::<renames::Renames>::default())?

@@ -41,6 +41,7 @@ mod report;
 mod requests;
 mod service;
 mod status;
+mod voiding;
 
 pub use admin_relay::{AdminHandler, AdminRelay};
 pub use booting::{PeerReports, query_peers};

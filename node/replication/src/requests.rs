@@ -2,6 +2,7 @@
 
 mod counts;
 pub(crate) mod deciders;
+mod failover;
 mod forward;
 pub(crate) mod names;
 mod remote;

@@ -29,11 +29,11 @@ use meridian_wire::replication::{
     AdminReply, AdminRequest, AwaitReply, AwaitRequest, BootReply, BootRequest, CloseLinksReply, CloseLinksRequest,
     CloseNodeRequest, CloseReply, CloseRequest, ConflictsReply, ConflictsRequest, CopyPartitionReply,
     CopyPartitionRequest, CountAsEmptyReply, CountAsEmptyRequest, DatacentersReply, DatacentersRequest, DisksReply,
-    DisksRequest, ExplainReply, ExplainRequest, HandOverReply, HelloReply, HelloRequest, LendMandateRequest,
-    MirrorsRequest, MoveDeciderRequest, OwedMirrorsReply, OwedMirrorsRequest, PullLogsReply, PullLogsRequest,
-    RemainsRequest, ReserveNameReply, ReserveNameRequest, StatusReply, StatusRequest, SweepReply, SweepRequest,
-    VerificationReply, VerificationRequest, VolumesReply, VolumesRequest, WriteFreezeOutcomeReply,
-    WriteFreezeOutcomeRequest, WriteFreezeReply, WriteFreezeRequest,
+    DisksRequest, ExplainReply, ExplainRequest, FailoverReply, FailoverRequest, HandOverReply, HelloReply,
+    HelloRequest, LendMandateRequest, MirrorsRequest, MoveDeciderRequest, OwedMirrorsReply, OwedMirrorsRequest,
+    PullLogsReply, PullLogsRequest, RemainsRequest, ReserveNameReply, ReserveNameRequest, StatusReply, StatusRequest,
+    SweepReply, SweepRequest, VerificationReply, VerificationRequest, VolumesReply, VolumesRequest,
+    WriteFreezeOutcomeReply, WriteFreezeOutcomeRequest, WriteFreezeReply, WriteFreezeRequest,
 };
 use meridian_wire::{LocalNode, Members, Parts, Peer, PeerCertificates, fields, in_parts};
 use tonic::{Request, Response, Status};
@@ -394,6 +394,12 @@ impl ReplicationRpc for ReplicationService {
         self.peer(&shown, request.caller.as_ref())?;
         let replication = &self.served()?.replication;
         deciders::move_here(&replication.local, &replication.peers, &request).await.map(Response::new)
+    }
+
+    async fn failover(&self, request: Request<FailoverRequest>) -> Result<Response<FailoverReply>, Status> {
+        let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
+        self.peer(&shown, request.caller.as_ref())?;
+        self.served()?.replication.remote.failover.serve(&request).await.map(Response::new)
     }
 
     async fn remains(&self, request: Request<RemainsRequest>) -> Result<Response<Parts>, Status> {

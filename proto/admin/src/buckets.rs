@@ -28,6 +28,9 @@ pub struct BucketInfo {
     /// The datacenter that decides conditional writes; `None`: each decides those that it receives.
     #[serde(default)]
     pub decider: Option<String>,
+    /// With failover: the datacenters that can take over from the decider now. `None` without failover.
+    #[serde(default)]
+    pub standbys: Option<Vec<String>>,
     /// `None` unless the bucket is a cloud drive.
     #[serde(default)]
     pub drive: Option<DriveInfo>,
@@ -112,6 +115,13 @@ pub struct BucketHomeRequest {
 pub struct BucketConditionsRequest {
     /// The name of a datacenter, or `local`: each decides those that it receives.
     pub conditions: String,
+}
+
+/// A request to switch the failover of a bucket's decider or home on or off.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BucketFailoverRequest {
+    pub failover: bool,
 }
 
 /// The result of a takeover of a bucket's home.

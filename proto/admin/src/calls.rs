@@ -8,22 +8,23 @@ use crate::{
     AccessExplanation, AccessQuestion, ActiveRequest, ActivityQuery, ActivityStep, AddedDatacenter, AddedNode, AllJobs,
     AttachVdisk, Attachment, BacklogPage, BacklogParameters, BackupDestinations, BackupKeyPage, BackupKeysQuery,
     BackupQuery, BackupRequest, BackupRestoreRequest, BucketChangeRequest, BucketClassRequest, BucketConditionsRequest,
-    BucketHistory, BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest, BucketRights, ChangeRequest,
-    ClassInfo, ClassRequest, CloneVdisk, CompareRequest, ComparisonListing, ConflictPage, ConflictsParameters, Created,
-    DatacenterEntry, DatacenterListing, DatacenterNodes, DatacenterTakeover, DepartureProgress, DepartureRequest,
-    DetachVdisk, DiffPage, DiffQuery, DiskListing, DiskRequest, Done, DrainRequest, DrillPosition, DriveSettings,
-    Duplicates, EventRule, ExplainParameters, Explanation, FailedOver, FallBackPage, ForkRequest, GroupInfo,
-    GroupRequest, HealthEvent, HoldInfo, ImportReport, JobReport, KeyInfo, KeyRequest, KmsKey, KmsKeyChanged,
-    KmsKeyRequest, LayoutListing, LeaveRequest, LeavingDatacenter, LinkPast, LinkPastQuery, LinksReport, LinksRequest,
-    LossBudgetInfo, LostWritePage, MoveVdisk, MuteRequest, NewVdisk, NewVdiskName, NodeDetails, NodeDisks, NodeEntry,
-    NodeListing, Overview, OwnerLimits, PageQuery, ParkedVolume, PolicyRequest, PositionQuery, Protection,
-    ProviderInfo, ProviderRequest, QuotaInfo, ReinstateRequest, RemoteCheck, RemoteInfo, RemoteName, RemoteRequest,
-    RemoveRequest, RemovedNode, RepairListing, RepairRequest, ReplicationStatus, ResizeVdisk, RestoreReport,
-    RestoreRequest, RestoreVdisk, Restored, RestoredPage, RetryRequest, ReviewRequest, Reviewed, Revived,
-    RightsChanged, RuleReport, SealedReport, SecretsListing, SecretsStep, Signer, SnapshotLockRequest, SnapshotRequest,
-    SnapshotSchedule, StartRequest, Status, StatusQuery, StopVerdict, TakenOver, TakeoverRequest, Traffic,
-    TrafficQuery, UserInfo, UserRequest, Vdisk, VdiskQuery, VdiskSnapshot, VerificationListing, VerifyRequest,
-    VolumeListing, VolumeSummary, WaitReport, WaitRequest, WindowRequest, WorkerListing, WritesReport, WritesRequest,
+    BucketFailoverRequest, BucketHistory, BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest,
+    BucketRights, ChangeRequest, ClassInfo, ClassRequest, CloneVdisk, CompareRequest, ComparisonListing, ConflictPage,
+    ConflictsParameters, Created, DatacenterEntry, DatacenterListing, DatacenterNodes, DatacenterTakeover,
+    DepartureProgress, DepartureRequest, DetachVdisk, DiffPage, DiffQuery, DiskListing, DiskRequest, Done,
+    DrainRequest, DrillPosition, DriveSettings, Duplicates, EventRule, ExplainParameters, Explanation, FailedOver,
+    FallBackPage, ForkRequest, GroupInfo, GroupRequest, HealthEvent, HoldInfo, ImportReport, JobReport, KeyInfo,
+    KeyRequest, KmsKey, KmsKeyChanged, KmsKeyRequest, LayoutListing, LeaveRequest, LeavingDatacenter, LinkPast,
+    LinkPastQuery, LinksReport, LinksRequest, LossBudgetInfo, LostWritePage, MoveVdisk, MuteRequest, NewVdisk,
+    NewVdiskName, NodeDetails, NodeDisks, NodeEntry, NodeListing, Overview, OwnerLimits, PageQuery, ParkedVolume,
+    PolicyRequest, PositionQuery, Protection, ProviderInfo, ProviderRequest, QuotaInfo, ReinstateRequest, RemoteCheck,
+    RemoteInfo, RemoteName, RemoteRequest, RemoveRequest, RemovedNode, RepairListing, RepairRequest, ReplicationStatus,
+    ResizeVdisk, RestoreReport, RestoreRequest, RestoreVdisk, Restored, RestoredPage, RetryRequest, ReviewRequest,
+    Reviewed, Revived, RightsChanged, RuleReport, SealedReport, SecretsListing, SecretsStep, Signer,
+    SnapshotLockRequest, SnapshotRequest, SnapshotSchedule, StartRequest, Status, StatusQuery, StopVerdict, TakenOver,
+    TakeoverRequest, Traffic, TrafficQuery, UserInfo, UserRequest, Vdisk, VdiskQuery, VdiskSnapshot,
+    VerificationListing, VerifyRequest, VolumeListing, VolumeSummary, WaitReport, WaitRequest, WindowRequest,
+    WorkerListing, WritesReport, WritesRequest,
 };
 
 macro_rules! calls {
@@ -270,6 +271,8 @@ calls! {
     POST "buckets/{bucket}/takeover" take_over_bucket(bucket) body BucketHomeRequest -> TakenOver, 60 s;
     /// Choose where conditional writes are decided
     PUT "buckets/{bucket}/conditions" set_bucket_conditions(bucket) body BucketConditionsRequest -> BucketInfo;
+    /// Let another datacenter take over without an operator
+    PUT "buckets/{bucket}/failover" set_bucket_failover(bucket) body BucketFailoverRequest -> BucketInfo, 60 s;
     /// Limit what a bucket stores
     PUT "buckets/{bucket}/quota" set_bucket_quota(bucket) body QuotaInfo -> BucketInfo;
     /// Show the floors and ceilings of the owner

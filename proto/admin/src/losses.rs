@@ -36,7 +36,7 @@ pub const STAKES: &[(Stake, &str)] = &[
     (Stake::Kept, "create_group join_group leave_group change_kms_key create_class change_class"),
     (Stake::Kept, "create_bucket change_bucket delete_bucket fork_bucket set_bucket_owner set_bucket_class"),
     (Stake::Kept, "set_bucket_drive move_bucket_home take_over_bucket set_bucket_quota set_owner_limits"),
-    (Stake::Kept, "set_bucket_conditions take_over_datacenter review_conflicts"),
+    (Stake::Kept, "set_bucket_conditions set_bucket_failover take_over_datacenter review_conflicts"),
     (Stake::Kept, "set_bucket_loss_budget create_snapshot lock_snapshot delete_snapshot_schedule cancel_restore"),
     (Stake::Kept, "acknowledge_restore add_remote change_remote check_remote remove_remote add_event_rule"),
     (Stake::Kept, "start_import cancel_job cancel_job_in add_backup remove_backup allow_backup verify_backups"),

@@ -92,6 +92,8 @@ pub enum RecordKind {
     ReservationsRow = 212,
     MandateRow = 213,
     AskerRunRow = 214,
+    ViewRow = 215,
+    VotesRow = 216,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

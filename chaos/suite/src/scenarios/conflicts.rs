@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use meridian_simulator::Link;
 
-use super::scene::{Scene, pass, row};
+use super::scene::{Scene, pass, put, row};
 use super::{Scenario, scenario, shape};
 use crate::protection::{UNREVIEWED, checks_at};
 use crate::requests::Request;
@@ -14,6 +14,7 @@ const LOSERS: [(usize, &str); 2] = [(20_000, "deleted"), (20_001, "written-and-d
 pub fn all() -> Vec<Scenario> {
     vec![
         scenario!(losers_of_deletes_are_restored, shape(2, 1), UnseenLoserDeleted),
+        scenario!(conflicting_saves_appear_side_by_side, shape(3, 1).partitions(2)),
         scenario!(later_delete_ends_a_loser, shape(2, 1)),
         scenario!(conflicts_are_shown_until_their_review, shape(2, 3)),
     ]
@@ -48,6 +49,36 @@ async fn losers_of_deletes_are_restored(scene: Scene<'_>) -> Result<()> {
         scene.expect("dc-a,dc-b", key, Some(size)).await?;
     }
     Ok(())
+}
+
+/// Only files get a copy, each loser one, and a copy that was deleted does not return.
+async fn conflicting_saves_appear_side_by_side(scene: Scene<'_>) -> Result<()> {
+    let save = async |place, key, size| {
+        scene.call(place, put(key, size).header("x-amz-meta-meridian-file", "7"), 200).await.map(drop)
+    };
+    scene.begin().await?;
+    let cuts = [scene.cut_off(&scene.at("dc-a"))?, scene.cut_off(&scene.at("dc-b"))?];
+    for (place, size) in [("dc-a", 20_000), ("dc-a", 20_001), ("dc-b", 20_002), ("dc-c", 20_003)] {
+        save(place, "d/report.odt", size).await?;
+        save(place, "d/same", 1).await?;
+        scene.put(place, "d/object", size).await?;
+        pass(1).await;
+    }
+    cuts.into_iter().try_for_each(|cut| scene.heal_links(cut))?;
+    let listed = async || scene.list("dc-c", "d/").await.unwrap_or_default();
+    scene.until(listed, |keys| keys.len() >= 5).await?;
+    pass(10).await;
+    let keys = listed().await;
+    let found: Vec<_> = keys.iter().map(|(key, value)| (key.split(" 20").next().unwrap_or(key), value.0)).collect();
+    let copies = [("d/report (conflict dc-a", 20_001), ("d/report (conflict dc-b", 20_002)];
+    ensure!(found == [("d/object", 20_003), copies[0], copies[1], ("d/report.odt", 20_003), ("d/same", 1)], "{keys:?}");
+    let copy = keys.keys().nth(1).context("a copy")?.replace(' ', "%20").replace('(', "%28").replace(')', "%29");
+    scene.expect("dc-a,dc-b,dc-c", &copy, Some(20_001)).await?;
+    scene.delete("dc-b", &copy).await?;
+    scene.restart("dc-a").await?;
+    scene.settle().await?;
+    pass(10).await;
+    scene.expect("dc-a,dc-b,dc-c", &copy, None).await
 }
 
 async fn later_delete_ends_a_loser(scene: Scene<'_>) -> Result<()> {

@@ -142,6 +142,7 @@ impl Trial<'_> {
                 vec![setting("encryption", &format!("<{name}>{rule}</{name}>"))]
             }
             Capability::Decider => return command(format!("bucket set {bucket} --conditions dc-a")),
+            Capability::Failover => return command(format!("bucket set {bucket} --failover off")),
             Capability::Home => return command(format!("bucket set {bucket} --home dc-a")),
             Capability::Versioning => vec![setting("versioning", VERSIONING)],
             Capability::ObjectLock => {

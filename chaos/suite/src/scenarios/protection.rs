@@ -145,7 +145,7 @@ async fn check_is_shown_everywhere_muted_and_logged(scene: Scene<'_>) -> Result<
     scene.shown("dc-a-3", "health events", has_all).await.map(drop)
 }
 
-async fn add_datacenter(scene: Scene<'_>, options: &str) -> Result<String> {
+pub(super) async fn add_datacenter(scene: Scene<'_>, options: &str) -> Result<String> {
     let printed = scene.run("dc-b", &format!("dc add {options} --json")).await?;
     scene.adopt_new_nodes().map(|()| printed)
 }

@@ -15,11 +15,15 @@ use crate::testbed::LOGS_CUT;
 
 /// The size of the late write of the key `new`.
 const LATE: usize = 20_000;
+const RETAIN_BYTES: u64 = 8 << 10;
 
 pub fn all() -> Vec<Scenario> {
+    let short_logs = shape(2, 1).with("log", "retain_bytes", RETAIN_BYTES);
     vec![
         scenario!(late_decisions_are_reverted, shape(2, 1), LateDecisionApplies),
         scenario!(late_versions_are_reverted, shape(3, 1)),
+        scenario!(late_decisions_of_a_home_are_reverted, shape(3, 1)),
+        scenario!(late_decisions_in_a_full_copy_are_reverted, short_logs, CopiedLateDecisionApplies),
         scenario!(heir_waits_for_the_agreement, shape(3, 1), TakeoverWithoutAgreement),
         scenario!(succession_needs_all_other_datacenters, shape(3, 1)),
         scenario!(succession_covers_deciders_and_homes, shape(2, 1)),
@@ -47,6 +51,11 @@ async fn decide_on_both_sides(scene: Scene<'_>, others: &str) -> Result<()> {
     scene.call("dc-a", request("DELETE", "deleted").header("if-match", "*"), 204).await?;
     scene.call("dc-a", create("new", LATE), 200).await?;
     scene.put("dc-a", "plain", 7).await?;
+    if scene.settings.options.iter().any(|option| option.1 == "retain_bytes") {
+        scene.put_all("dc-a", "filler", 100..250).await?;
+        let log_bytes = |status: &Json| row(&status["datacenters"], "name", "dc-a")["log_bytes"].as_u64().unwrap_or(0);
+        scene.shown("dc-a", "replication status", |status| (1..=RETAIN_BYTES).contains(&log_bytes(status))).await?;
+    }
     scene.heal_links(cut)?;
     scene.settle().await?;
     pass(90).await;
@@ -74,6 +83,19 @@ async fn late_decisions_are_reverted(scene: Scene<'_>) -> Result<()> {
     scene.settle().await?;
     scene.expect("dc-a,dc-b", "raced", Some(8)).await?;
     race(scene, &["dc-a", "dc-b"]).await
+}
+
+async fn late_decisions_of_a_home_are_reverted(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.run("dc-a", "bucket set bucket --home dc-a").await?;
+    decide_on_both_sides(scene, "dc-b,dc-c").await?;
+    scene.run("dc-a", "bucket set bucket --home dc-c").await?;
+    replace(scene, "dc-a", "raced", 8).await
+}
+
+async fn late_decisions_in_a_full_copy_are_reverted(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    decide_on_both_sides(scene, "dc-b").await
 }
 
 async fn late_versions_are_reverted(scene: Scene<'_>) -> Result<()> {

@@ -1,6 +1,6 @@
 //! Writers in all datacenters that commit only with conditions, as table formats do: to the next key of a log, or to
 //! the end of one object. The bucket has no setting, but its decider is moved now and then, and taken over if it
-//! does not respond.
+//! does not respond. A variant has failover, which must lose none of these writes (`standbys-have-decided-writes`).
 //!
 //! Of the writes that replace the same state, at most one succeeds, and that one stays (`one-winner`). A late write of
 //! a takeover is exempt, and must be listed (`late-decisions-never-apply`).
@@ -17,11 +17,10 @@ use super::{Client, Contents, Model, create_bucket};
 use crate::cluster::{Cluster, Node};
 use crate::history::{Call, Site, Value};
 use crate::journal::check;
+use crate::protection::NO_STANDBY;
 use crate::requests::{Request, Response};
 use crate::snapshots::append;
 
-const BUCKET: &str = "commits";
-const JOURNAL: &str = "/commits/journal";
 /// So many keys are probed at the end, so that they fall into several partitions.
 const PROBES: usize = 6;
 
@@ -64,10 +63,14 @@ impl Creation {
 
 #[derive(Default)]
 pub struct Commits {
+    bucket: &'static str,
+    /// The path of the object that is appended to.
+    journal: String,
+    has_failover: bool,
     /// The number of the next key of the log.
     next: Cell<usize>,
     creations: RefCell<BTreeMap<String, Vec<(Call, Value)>>>,
-    /// The appends to `JOURNAL`, by the ETag that they have read.
+    /// The appends to `journal`, by the ETag that they have read.
     appends: RefCell<BTreeMap<String, Vec<Call>>>,
     /// Each attempt at a takeover: the deposed site, and until when the others may have sent their writes to it.
     takeovers: RefCell<Vec<(Site, Duration)>>,
@@ -76,8 +79,38 @@ pub struct Commits {
 }
 
 impl Commits {
-    pub async fn create(cluster: &Cluster) -> Result<Self> {
-        create_bucket(cluster, BUCKET).await.map(|()| Self::default())
+    pub async fn create(cluster: &Cluster, has_failover: bool) -> Result<Self> {
+        let bucket = if has_failover { "failover" } else { "commits" };
+        create_bucket(cluster, bucket).await?;
+        let commits = Self { bucket, journal: format!("/{bucket}/journal"), has_failover, ..Self::default() };
+        if has_failover {
+            commits.set_failover(cluster, &cluster.nodes()[0], true).await;
+        }
+        Ok(commits)
+    }
+
+    /// It is refused while the cluster has too few datacenters or copies.
+    async fn set_failover(&self, cluster: &Cluster, node: &Node, is_on: bool) {
+        let request = Request::rest("PUT", format!("/admin/v1/buckets/{}/failover", self.bucket));
+        let request = request.header("content-type", "application/json").body(json!({ "failover": is_on }).to_string());
+        request.send(cluster, node).await;
+    }
+
+    /// After all faults, a bucket with failover has a standby, or a check that names a lasting cause.
+    async fn expect_standby(&self, cluster: &Cluster) -> Result<()> {
+        let (node, line) = (&cluster.nodes()[0], format!("bucket show {}", self.bucket));
+        let attempt = async || {
+            let (bucket, status) =
+                (cluster.command_json(node, &line).await, cluster.command_json(node, "status").await);
+            let check = status["checks"].as_array().into_iter().flatten().find(|it| it["id"] == NO_STANDBY);
+            let is_missing = bucket["standbys"] == json!([]);
+            match check.and_then(|check| check["text"].as_str()) {
+                None if !is_missing && bucket.is_object() => Ok(()),
+                Some(text) if is_missing && !text.contains("are behind") => Ok(()),
+                text => Err(format!("the standbys are {}, and the status says {text:?}", bucket["standbys"])),
+            }
+        };
+        cluster.eventually("standbys-have-decided-writes", "", attempt).await
     }
 
     async fn commit(&self, cluster: &Cluster, client: &mut Client) {
@@ -89,26 +122,27 @@ impl Commits {
             || (Creation::ALL[client.random.index(Creation::ALL.len())], cluster.new_value(&mut client.random));
         let (one, other) = (draw(), draw());
         let attempt = async |node: &Node, (creation, value): (Creation, Value)| {
-            let response = creation.send(cluster, node, BUCKET, &key, value).await?;
+            let response = creation.send(cluster, node, self.bucket, &key, value).await?;
+            if response.text().contains("has taken over") {
+                cluster.journal.count("write during a failover");
+            }
             self.creations.borrow_mut().entry(key.clone()).or_default().push((response.call, value));
             Some(response.text())
         };
         let (refusal, _) = tokio::join!(attempt(&client.node, one), attempt(&rival, other));
         let advice = refusal.as_ref().and_then(|text| text.split("dc takeover ").nth(1)?.split(' ').next());
-        if let Some(decider) = advice.filter(|_| client.random.chance(500)) {
+        if let Some(decider) = advice.filter(|_| client.random.chance(if self.has_failover { 20 } else { 500 })) {
             self.take_over(cluster, &client.node, decider).await;
         }
     }
 
     async fn take_over(&self, cluster: &Cluster, node: &Node, decider: &str) {
         let deposed = cluster.datacenters().iter().find(|it| it.name == decider).and_then(|it| it.site.get());
-        // The late writes in a log that was cut take effect.
-        let has_short_logs = cluster.settings.options.iter().any(|(_, key, _)| *key == "retain_bytes");
-        let Some(deposed) = deposed.filter(|_| !has_short_logs) else { return };
+        let Some(deposed) = deposed else { return };
         let index = self.takeovers.borrow().len();
         self.takeovers.borrow_mut().push((deposed, Duration::MAX));
-        let outcome = cluster.command(Some(node), &format!("dc takeover {decider} --bucket {BUCKET}")).await;
-        cluster.journal.note(cluster.now(), JOURNAL, format!("{} takes over: {outcome:?}", node.machine.name));
+        let outcome = cluster.command(Some(node), &format!("dc takeover {decider} --bucket {}", self.bucket)).await;
+        cluster.journal.note(cluster.now(), &self.journal, format!("{} takes over: {outcome:?}", node.machine.name));
         cluster.journal.count(if outcome.is_ok() { "takeover of a decider" } else { "failed takeover of a decider" });
         if outcome.as_ref().err().is_none_or(|text| text.contains("Nothing was changed")) {
             self.takeovers.borrow_mut()[index].1 = cluster.now();
@@ -128,11 +162,13 @@ impl Commits {
     async fn append(&self, cluster: &Cluster, client: &mut Client) {
         let rival = cluster.any_node(&mut client.random);
         let attempt = async |node: &Node| {
-            let head = Request::s3("HEAD", JOURNAL).send(cluster, node).await;
+            let head = Request::s3("HEAD", &self.journal).send(cluster, node).await;
             let (etag, size) = (head.header("etag"), head.header("content-length").parse().unwrap_or(0));
             let request = match head.status {
-                200 => append(JOURNAL, size, "line".into()).header("if-match", etag),
-                404 => append(JOURNAL, 0, format!("{}", cluster.new_number()).into()).header("if-none-match", "*"),
+                200 => append(&self.journal, size, "line".into()).header("if-match", etag),
+                404 => {
+                    append(&self.journal, 0, format!("{}", cluster.new_number()).into()).header("if-none-match", "*")
+                }
                 _ => return,
             };
             let call = request.send(cluster, node).await.call;
@@ -148,9 +184,12 @@ impl Model for Commits {
             match client.random.below(20) {
                 0 => {
                     let body = json!({ "conditions": cluster.any_node(&mut client.random).datacenter.name });
-                    let request = Request::rest("PUT", format!("/admin/v1/buckets/{BUCKET}/conditions"));
+                    let request = Request::rest("PUT", format!("/admin/v1/buckets/{}/conditions", self.bucket));
                     let request = request.header("content-type", "application/json").body(body.to_string());
                     request.send(cluster, &client.node).await;
+                }
+                1 if self.has_failover && client.random.chance(500) => {
+                    self.set_failover(cluster, &client.node, client.random.chance(850)).await;
                 }
                 1..7 => self.append(cluster, client).await,
                 _ => self.commit(cluster, client).await,
@@ -163,7 +202,7 @@ impl Model for Commits {
         Box::pin(async move {
             let (creations, mut contents) = (self.creations.borrow().clone(), Contents::new());
             for (key, attempts) in creations {
-                let path = format!("/{BUCKET}/{key}");
+                let path = format!("/{}/{key}", self.bucket);
                 let winners: Vec<_> = attempts.iter().filter(|(call, _)| self.is_binding(cluster, call)).collect();
                 check!(cluster, "one-winner", &path, winners.len() < 2, "it was created by all of {winners:?}");
                 let found = Request::s3("GET", &path).insist(cluster, node).await?.value(cluster, 0)?;
@@ -175,11 +214,18 @@ impl Model for Commits {
             }
             for (etag, attempts) in self.appends.borrow().iter() {
                 let winners: Vec<_> = attempts.iter().filter(|call| self.is_binding(cluster, call)).collect();
-                check!(cluster, "one-winner", JOURNAL, winners.len() < 2, "{etag} was replaced by all of {winners:?}");
+                check!(
+                    cluster,
+                    "one-winner",
+                    &self.journal,
+                    winners.len() < 2,
+                    "{etag} was replaced by all of {winners:?}"
+                );
             }
             // These change nothing, but succeed only where a mandate is.
             for probe in 0..PROBES {
-                let request = Request::s3("DELETE", format!("/{BUCKET}/missing-{probe}")).header("if-match", "*");
+                let request =
+                    Request::s3("DELETE", format!("/{}/missing-{probe}", self.bucket)).header("if-match", "*");
                 request.insist(cluster, node).await?;
             }
             Ok(contents)
@@ -188,17 +234,20 @@ impl Model for Commits {
 
     fn conclude<'m>(&'m self, cluster: &'m Cluster) -> LocalBoxFuture<'m, Result<()>> {
         Box::pin(async move {
+            if self.has_failover {
+                self.expect_standby(cluster).await?;
+            }
             let reverted = self.reverted.take();
             // A record goes with its datacenter.
             if reverted.is_empty() || !cluster.losses.borrow().is_empty() || cluster.has_shrunk.get() {
                 return Ok(());
             }
-            let line = format!("replication conflicts --bucket {BUCKET}");
+            let line = format!("replication conflicts --bucket {}", self.bucket);
             let listed = cluster.command_json(&cluster.nodes()[0], &line).await;
             for (key, size) in reverted {
                 let mut rows = listed.as_array().into_iter().flatten();
                 let (is_listed, path) =
-                    (rows.any(|it| it["key"] == key && it["lost_size"] == size), format!("/{BUCKET}/{key}"));
+                    (rows.any(|it| it["key"] == key && it["lost_size"] == size), format!("/{}/{key}", self.bucket));
                 check!(cluster, "late-decisions-never-apply", &path, is_listed, "{size} is gone, and is not listed");
                 cluster.journal.count("late decision");
             }

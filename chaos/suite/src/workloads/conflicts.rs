@@ -2,7 +2,8 @@
 //! lost, and sometimes reviews the conflicts.
 //!
 //! A key ends with the result of one of the two, and with the restored value if there was a restore (C2). A write that
-//! has lost against a change of another datacenter is shown, and can be restored (`no-quiet-loser`).
+//! has lost against a change of another datacenter is shown, and can be restored (`no-quiet-loser`). If it
+//! is a file, it also appears beside the winner.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -47,6 +48,11 @@ pub struct Conflicts {
     reviewed: Cell<Duration>,
 }
 
+/// Whether a value is written as the file layer does.
+fn is_file(value: Value) -> bool {
+    value.0.is_multiple_of(3)
+}
+
 fn post(call: &str, body: &serde_json::Value) -> Request {
     let request = Request::rest("POST", format!("/admin/v1/replication/{call}"));
     request.header("content-type", "application/json").body(body.to_string())
@@ -74,6 +80,16 @@ impl Conflicts {
         let response = post("conflicts/review", &json!({})).send(cluster, node).await;
         let is_over = response.status == 200 && response.json()["not_marked"] == json!({});
         self.reviewed.set(self.reviewed.get().max(if is_over { cluster.now() } else { Duration::MAX }));
+    }
+
+    async fn expect_beside(cluster: &Cluster, key: &str, loser: Value) -> Result<()> {
+        let list = Request::s3("GET", format!("/conflicts?prefix={key}%20"));
+        let attempt = async || {
+            let copies: Vec<Value> = list.send(cluster, &cluster.nodes()[0]).await.listed().into_values().collect();
+            let wanted = Vec::from_iter(is_file(loser).then_some(loser));
+            if copies == wanted { Ok(()) } else { Err(format!("{loser:?} has lost, and has the copies {copies:?}")) }
+        };
+        cluster.eventually("no-quiet-loser", &format!("/conflicts/{key}"), attempt).await
     }
 
     /// Restores a loser, wherever the list offers that.
@@ -114,6 +130,7 @@ impl Model for Conflicts {
             let change = async |value: Option<Value>, node: &Node, delay_ms| {
                 tokio::time::sleep(Duration::from_millis(delay_ms)).await;
                 let request = value.map_or_else(|| Request::s3("DELETE", &path), |value| Request::put(&path, value));
+                let request = request.header_if(value.is_some_and(is_file), "x-amz-meta-meridian-file", "1");
                 (value, request.send(cluster, node).await.call)
             };
             let changes = tokio::join!(change(Some(values[0]), &client.node, 0), change(second, &rival, delay_ms));
@@ -157,6 +174,7 @@ impl Model for Conflicts {
                 let path = format!("/conflicts/{key}");
                 let found = Request::s3("GET", &path).insist(cluster, node).await?.value(cluster, 0)?;
                 let Some((value, write)) = contest.unseen_loser(cluster, found) else { continue };
+                Self::expect_beside(cluster, key, value).await?;
                 Self::expect_restorable(cluster, key, value).await?;
                 let is_known = was_shown || write.began <= self.reviewed.get();
                 check!(cluster, "no-quiet-loser", &path, is_known, "{value:?} has lost, and no check says so");

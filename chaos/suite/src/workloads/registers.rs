@@ -37,6 +37,8 @@ pub struct Registers {
     keys: RefCell<Vec<Vec<Event>>>,
     /// For a value, the conditional writes that have replaced it.
     swaps: RefCell<BTreeMap<Value, Vec<Call>>>,
+    /// All conditional writes, with their keys.
+    decided: RefCell<Vec<(usize, Call)>>,
 }
 
 impl Registers {
@@ -68,7 +70,8 @@ impl Registers {
                 .insist(cluster, &cluster.nodes()[0])
                 .await?;
         }
-        Ok(Self { kind, is_drive, bucket, keys: RefCell::new(vec![Vec::new()]), swaps: RefCell::default() })
+        let (swaps, decided) = Default::default();
+        Ok(Self { kind, is_drive, bucket, keys: RefCell::new(vec![Vec::new()]), swaps, decided })
     }
 
     fn path(&self, key: usize) -> String {
@@ -143,6 +146,7 @@ impl Registers {
         let request =
             if read.is_some() { request.header("if-match", etag) } else { request.header("if-none-match", "*") };
         let call = self.put(cluster, client, key, value, request).await;
+        self.decided.borrow_mut().push((key, call));
         if call.is_done() {
             self.record(client, key, call, Access::Read(read));
             read.inspect(|read| self.swaps.borrow_mut().entry(*read).or_default().push(call));
@@ -218,6 +222,14 @@ impl Registers {
         }
     }
 
+    /// The takeover of a home reverts its late conditional writes, and with them its other late writes of their keys.
+    fn may_be_reverted(&self, cluster: &Cluster, key: usize, write: &Call) -> bool {
+        let is_late = |call: &Call| call.may_be_done() && cluster.may_be_late(call);
+        self.kind == Workload::HomeRegisters
+            && is_late(write)
+            && self.decided.borrow().iter().any(|(of, call)| *of == key && is_late(call))
+    }
+
     /// A write to a bucket with a home is stored there, whichever site has received it.
     fn is_excused(&self, cluster: &Cluster, write: &Call) -> bool {
         cluster.is_excused(&Call { site: write.site.filter(|_| self.kind != Workload::HomeRegisters), ..*write })
@@ -280,7 +292,8 @@ impl Model for Registers {
             check!(cluster, "C7", "", paged == listed, "the pages have {paged:?}, and one listing has {listed:?}");
             let keys = self.keys.borrow().clone();
             for (key, mut events) in keys.into_iter().enumerate() {
-                let (path, is_excused) = (self.path(key), |write: &Call| self.is_excused(cluster, write));
+                let path = self.path(key);
+                let is_excused = |it: &Call| self.is_excused(cluster, it) || self.may_be_reverted(cluster, key, it);
                 if self.is_drive {
                     loosen_early_reads(cluster, &mut events);
                 }

@@ -268,13 +268,17 @@ pub enum BucketCommand {
         /// it may accept more. Stop its clients first.
         #[arg(long, requires = "home", conflicts_with_all = [
             "owner", "replication", "default_replication", "class", "quota", "quota_objects", "max_loss",
-            "cache_size", "opaque_etags", "history", "conditions",
+            "cache_size", "opaque_etags", "history", "conditions", "failover",
         ])]
         force: bool,
         /// The datacenter that decides conditional writes, until it follows a writer in another one. With `local`, each
         /// decides for itself, also in a cut, and two writers can both win.
         #[arg(long, value_name = "DATACENTER|local", group = "change")]
         conditions: Option<String>,
+        /// Let another datacenter take over from a decider or a home that does not respond, and lose no acknowledged
+        /// write. These writes then wait for the other datacenters. It needs three; one may have no copies.
+        #[arg(long, value_name = "on|off", group = "change", value_parser = ["on", "off"])]
+        failover: Option<String>,
         /// How much of a cloud drive is kept here, not counting unconfirmed writes.
         #[arg(long, value_name = "SIZE", group = "change", value_parser = parse_size)]
         cache_size: Option<u64>,

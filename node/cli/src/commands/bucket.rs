@@ -9,9 +9,9 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use meridian_admin_api::{
-    AdminApi, BucketChangeRequest, BucketClassRequest, BucketConditionsRequest, BucketHomeRequest, BucketInfo,
-    BucketOwnerRequest, BucketRequest, DriveInfo, DriveSettings, Duplicates, ForkRequest, LossBudgetInfo,
-    WindowRequest, WritesAtRisk,
+    AdminApi, BucketChangeRequest, BucketClassRequest, BucketConditionsRequest, BucketFailoverRequest,
+    BucketHomeRequest, BucketInfo, BucketOwnerRequest, BucketRequest, DriveInfo, DriveSettings, Duplicates,
+    ForkRequest, LossBudgetInfo, WindowRequest, WritesAtRisk,
 };
 use meridian_admin_client::AdminClient;
 use meridian_types::{short_bytes, short_duration};
@@ -60,6 +60,7 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
             class,
             home,
             conditions,
+            failover,
             cache_size,
             opaque_etags,
             quota,
@@ -69,6 +70,11 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
             history,
         } => {
             let mut changed: Option<BucketInfo> = None;
+            let failover = failover.map(|word| BucketFailoverRequest { failover: word == "on" });
+            // The other changes may need it to be off, or may be what it needs.
+            if let Some(request) = failover.as_ref().filter(|request| !request.failover) {
+                changed = Some(client.set_bucket_failover(&name, request).await?);
+            }
             if cache_size.is_some() || opaque_etags.is_some() {
                 let request = DriveSettings { cache_size_bytes: cache_size, opaque_etags };
                 changed = Some(client.set_bucket_drive(&name, &request).await?);
@@ -88,6 +94,9 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
             }
             if let Some(conditions) = conditions {
                 changed = Some(client.set_bucket_conditions(&name, &BucketConditionsRequest { conditions }).await?);
+            }
+            if let Some(request) = failover.as_ref().filter(|request| request.failover) {
+                changed = Some(client.set_bucket_failover(&name, request).await?);
             }
             if quota.is_some() || quota_objects.is_some() {
                 let known = match &changed {
@@ -172,6 +181,14 @@ fn max_loss(bucket: &BucketInfo) -> String {
     format!("{}, else {}", short_duration(*max_loss_ms), when_unreachable.as_deref().unwrap_or("refuse"))
 }
 
+fn failover(bucket: &BucketInfo) -> String {
+    match bucket.standbys.as_deref() {
+        None => "by an operator".to_owned(),
+        Some([]) => "on, but without a standby; see `meridian status`".to_owned(),
+        Some(standbys) => format!("to {}", standbys.join(" or ")),
+    }
+}
+
 fn rows_of(buckets: &[BucketInfo]) -> Table {
     let [objects, size, quota] = HEADER;
     let mut rows = table(&["NAME", "OWNER", objects, size, quota, "CLASS"]);
@@ -193,6 +210,7 @@ fn described(bucket: &BucketInfo) -> String {
         ("Replica code", bucket.replication.clone().unwrap_or_else(|| "that of its class".to_owned())),
         ("Home", bucket.home.clone().unwrap_or_else(|| "every datacenter".to_owned())),
         ("Conditional writes", decided_in(bucket.decider.as_deref())),
+        ("Failover", failover(bucket)),
         ("May lose", max_loss(bucket)),
         ("Configurations", configurations.unwrap_or_else(|| "none".to_owned())),
     ];

@@ -56,6 +56,7 @@ kinds! {
     TierDamaged "tier-damaged" Error "data-is-damaged",
     NewTier "new-tier" Warning "protection-is-missing",
     NoFailover "no-failover" Warning "protection-is-missing",
+    NoStandby "no-standby" Warning "a-bucket-has-no-standby",
     DatacentersDiffer "datacenters-differ" Warning "datacenters-differ",
     ConflictsUnreviewed "conflicts-unreviewed" Warning "changes-have-lost-a-conflict",
     NameTaken "name-taken" Warning "two-owners-created-one-name",
@@ -91,8 +92,8 @@ impl CheckKind {
 
     /// Whether each datacenter finds it for the whole cluster.
     pub fn is_of_cluster(self) -> bool {
-        use CheckKind::{DataUnreadable, DatacenterRebuilds, NameTaken, NewTier, NoFailover};
-        matches!(self, NewTier | NoFailover | DataUnreadable | DatacenterRebuilds | NameTaken)
+        use CheckKind::{DataUnreadable, DatacenterRebuilds, NameTaken, NewTier, NoFailover, NoStandby};
+        matches!(self, NewTier | NoFailover | NoStandby | DataUnreadable | DatacenterRebuilds | NameTaken)
     }
 
     /// A check of this kind. Its datacenter is filled in later.

@@ -35,6 +35,7 @@ mod uploads;
 mod usage;
 mod users;
 mod vdisks;
+mod views;
 mod write_freezes;
 
 use std::collections::BTreeMap;
@@ -167,6 +168,11 @@ struct Apply<'v, 'b> {
 impl Apply<'_, '_> {
     fn datacenter(&self) -> DatacenterId {
         self.machine.datacenter
+    }
+
+    /// The value of `ObjectVersion::decided_in` for the rows of the proposal that is being applied.
+    fn decided_in(&self) -> Option<DatacenterId> {
+        self.is_decided.then(|| self.datacenter())
     }
 
     /// The feature level in force. Whatever an older release would do differently must depend on it, because all

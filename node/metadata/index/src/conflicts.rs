@@ -15,13 +15,31 @@ use crate::error::IndexError;
 use crate::ids::VersionId;
 use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::objects::row::{ObjectVersion, VersionKind};
+use crate::objects::row::{ObjectBody, ObjectVersion, VersionKind};
 use crate::objects::versions::version_row;
 use crate::reclaim::ReclaimRow;
 use crate::record::{collect, count, decode, read, row, scan};
 
 /// How long a loser is kept after its conflict was found: a week, in milliseconds.
 const LOSERS_KEPT_MS: u64 = 7 * 24 * 3_600_000;
+
+/// The user metadata in which mounts, NFS and WebDAV keep the id of a file. A dot and more may follow the id.
+pub const FILE_ID_METADATA: &str = "meridian-file";
+
+/// Whether a version was saved by the file layer, for a user.
+pub(crate) fn is_file(key: &ObjectKey, version: &ObjectVersion) -> bool {
+    let has_id = |body: &ObjectBody| body.attributes_now().user_metadata.iter().any(|it| it.0 == FILE_ID_METADATA);
+    !key.as_str().starts_with(".meridian/") && !key.as_str().ends_with('/') && version.body().is_some_and(has_id)
+}
+
+/// The oldest files of this datacenter that have lost a conflict, and are still to be copied beside the winner.
+pub(crate) fn lost_files(kv: &dyn KvRead, limit: usize) -> Result<Vec<(BucketId, ObjectKey, Stamp)>, IndexError> {
+    collect(kv, keys::LOST_FILES, &keys::successor(keys::LOST_FILES.to_vec()), limit, |row, _| {
+        let parsed = keys::parse_conflict(row).zip(keys::parse_loser(row));
+        let file = parsed.and_then(|((bucket, key), loser)| Some((bucket, key.parse().ok()?, loser)));
+        file.map(Some).ok_or_else(|| IndexError::key(row))
+    })
+}
 
 /// Returns the version with the stamp (timestamp and datacenter) `loser`, if it lost a conflict and is still kept at
 /// `now`.

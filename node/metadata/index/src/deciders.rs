@@ -7,10 +7,11 @@
 //! that datacenter is forgotten. So the next holder has all writes that were decided before and will take effect.
 
 pub(crate) mod askers;
+pub(crate) mod copies;
 pub(crate) mod takeovers;
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_replicator::CursorVector;
 use meridian_types::{BucketId, DatacenterId, Stamp, Timestamp};
@@ -26,6 +27,11 @@ use crate::tables::datacenters::{DatacenterState, datacenters};
 
 /// The text of `DocumentKind::LocalConditions`.
 const LOCAL: &str = "true";
+/// The texts of `DocumentKind::Failover`.
+const ON: &str = "on";
+const OFF: &str = "off";
+/// After so many milliseconds, the entries that a holder still waits for are taken to have no relay.
+const NEEDS_WAIT_MS: u64 = 30_000;
 
 /// All datacenters that the cluster has or had.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -50,6 +56,11 @@ impl Sites {
         self.0.iter().filter(|(_, state)| state.is_accepted()).map(|(id, _)| *id)
     }
 
+    /// The datacenters that have not been forgotten.
+    pub fn taking_part(&self) -> impl Iterator<Item = DatacenterId> + '_ {
+        self.0.iter().filter(|(_, state)| state.takes_part()).map(|(id, _)| *id)
+    }
+
     /// The state after the datacenters that were given up have been forgotten.
     #[must_use]
     pub fn without_lost(mut self) -> Self {
@@ -72,6 +83,15 @@ impl BucketRow {
     /// Whether each datacenter decides the conditions of the requests that it receives.
     pub fn has_local_conditions(&self) -> bool {
         self.settings.document(DocumentKind::LocalConditions).is_some()
+    }
+
+    pub fn has_failover(&self) -> bool {
+        self.settings.document(DocumentKind::Failover) == Some(ON)
+    }
+
+    /// Whether failover has ever been set, so that the bucket may have a view.
+    pub fn may_have_view(&self) -> bool {
+        self.settings.document(DocumentKind::Failover).is_some()
     }
 
     /// The datacenter that should hold the mandates. If the named one leaves or is lost, this is the first member.
@@ -109,6 +129,10 @@ impl SettingChange {
     pub fn local_conditions(is_local: bool) -> Self {
         Self::Document(DocumentKind::LocalConditions, is_local.then(|| LOCAL.to_owned()))
     }
+
+    pub fn failover(is_on: bool) -> Self {
+        Self::Document(DocumentKind::Failover, Some(if is_on { ON } else { OFF }.to_owned()))
+    }
 }
 
 /// What a partition needs from the catalog to find the holder of a mandate.
@@ -136,6 +160,9 @@ pub struct Decided {
     pub succession: Succession,
     /// The datacenter that the client has sent its request to.
     pub asker: DatacenterId,
+    /// The reign whose standbys will confirm the write; 0 if the bucket has no view. That of the partition must be
+    /// equal.
+    pub reign: u64,
 }
 
 /// The operation that gives a mandate to another datacenter.
@@ -159,7 +186,7 @@ pub struct Mandate {
 impl Mandate {
     /// Merges the row of another datacenter. The result does not depend on the order of arrival.
     pub(crate) fn joined(mut self, other: &Self) -> Self {
-        let began = |mandate: &Self| mandate.takeover.as_ref().map(|takeover| takeover.began);
+        let began = |mandate: &Self| mandate.takeover.as_ref().map(|takeover| (takeover.reign, takeover.began));
         match began(&self).cmp(&began(other)) {
             Ordering::Greater => return self,
             Ordering::Less => return other.clone(),
@@ -173,6 +200,22 @@ impl Mandate {
         self
     }
 
+    /// The number of the last reign that has begun in a partition, or 0.
+    pub fn reign(mandate: Option<&Self>) -> u64 {
+        mandate.and_then(|mandate| mandate.takeover.as_ref()).map_or(0, |takeover| takeover.reign)
+    }
+
+    /// The datacenters whose entries `own` must still apply before it decides, if it has applied `applied`.
+    pub(crate) fn unmet<'m>(
+        &'m self,
+        succession: &'m Succession,
+        own: DatacenterId,
+        applied: &'m CursorVector,
+    ) -> impl Iterator<Item = DatacenterId> + 'm {
+        let unmet = self.needs.iter().filter(|(origin, position)| applied.get(*origin) < *position);
+        unmet.map(|(origin, _)| origin).filter(move |origin| *origin != own && !succession.forgotten.contains(origin))
+    }
+
     /// Whether a takeover waits for the agreement of this datacenter.
     pub fn awaits(&self, datacenter: DatacenterId) -> bool {
         self.takeover.as_ref().is_some_and(|takeover| takeover.awaited.contains(&datacenter))
@@ -183,6 +226,31 @@ row!(Mandate, MandateRow);
 
 pub(crate) fn mandate(kv: &dyn KvRead, bucket: BucketId) -> Result<Option<Mandate>, IndexError> {
     read(kv, &keys::mandate(bucket))
+}
+
+/// What the decisions of a datacenter in one partition depend on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reliance {
+    pub reign: u64,
+    pub holder: DatacenterId,
+    /// The datacenters whose agreement is missing, or whose entries are overdue.
+    pub missing: BTreeSet<DatacenterId>,
+}
+
+pub(crate) fn reliance(
+    kv: &dyn KvRead,
+    succession: &Succession,
+    own: DatacenterId,
+    now: Timestamp,
+) -> Result<Reliance, IndexError> {
+    let (known, applied) = (mandate(kv, succession.bucket)?, crate::partition::state(kv)?.cursors);
+    let mut missing = BTreeSet::new();
+    if let Some(known) = &known {
+        missing.extend(known.takeover.iter().flat_map(|takeover| takeover.missing(&succession.forgotten)));
+        let is_overdue = now.ms_since(known.given.timestamp) > NEEDS_WAIT_MS;
+        missing.extend(known.unmet(succession, own, &applied).filter(|_| is_overdue));
+    }
+    Ok(Reliance { reign: Mandate::reign(known.as_ref()), holder: succession.holder(known.as_ref()), missing })
 }
 
 /// The buckets whose mandate in this partition was last handed to `datacenter`, or awaits its agreement.

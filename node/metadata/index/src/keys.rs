@@ -320,6 +320,15 @@ pub(crate) fn conflict(loser: Stamp, bucket: BucketId, key: &str) -> Vec<u8> {
     join(CONFLICTS, &[&loser.to_bytes(), &bucket.0, key.as_bytes(), &[KEY_END]])
 }
 
+pub(crate) fn lost_file(loser: Stamp, bucket: BucketId, key: &str) -> Vec<u8> {
+    join(LOST_FILES, &[&conflict(loser, bucket, key)[CONFLICTS.len()..]])
+}
+
+/// The loser in a row of `conflict` or `lost_file`.
+pub(crate) fn parse_loser(row: &[u8]) -> Option<Stamp> {
+    Stamp::from_bytes(*row.get(1..)?.first_chunk()?).ok()
+}
+
 /// The start of the rows of `unseen_loser` for one key.
 pub(crate) fn unseen_losers(bucket: BucketId, key: &str) -> Vec<u8> {
     join(UNSEEN_LOSERS, &[&bucket.0, key.as_bytes(), &[KEY_END]])

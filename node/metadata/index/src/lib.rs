@@ -88,11 +88,11 @@ pub use comparison::{
     Compared, Comparison, ComparisonReply, ComparisonRequest, Difference, PastComparison, decode_corrections,
     encode_corrections, respond as respond_to_comparison,
 };
-pub use conflicts::{ConflictRow, LostWrite};
+pub use conflicts::{ConflictRow, FILE_ID_METADATA, LostWrite};
 pub use creations::Creation;
 pub use deciders::askers::{AskerRun, FOLLOW_AFTER_MS, is_only_writer};
 pub use deciders::takeovers::{LateWrite, Takeover, TakeoverOperation};
-pub use deciders::{Decided, HandOver, Mandate, Sites, Succession};
+pub use deciders::{Decided, HandOver, Mandate, Reliance, Sites, Succession};
 pub use drives::row::DriveStep;
 pub use drives::{DriveRow, drives};
 pub use error::IndexError;
@@ -174,6 +174,7 @@ pub use tables::users::{
     Secret, Standing, UserChange, UserRefusal, UserRow, UserState, present,
 };
 pub use tables::users::{merge_group, merge_user};
+pub use tables::views::{ViewCall, ViewReply};
 pub use uploads::operations::{PartChoice, UploadOperation, UploadOutcome};
 pub use uploads::{Part, UploadChecksum, UploadRow};
 pub use usage::contents::Contents;

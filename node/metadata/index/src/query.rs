@@ -30,7 +30,7 @@ pub use kinds::{
     UndecodableVersions, Upload, Uploads, UsedIn, UsedNeedles, UsedOf, User, UserChanges, Users, WholeThrough,
     WriteFreeze,
 };
-pub use kinds::{AskerRunOf, MandateChanges, MandateOf, MandatesConcerning};
+pub use kinds::{AskerRunOf, LostFiles, MandateChanges, MandateOf, MandatesConcerning, RelianceOf, ViewOf};
 pub use kinds::{SetAside, TotalUsage, Unreviewed, UsageOf, UseOfName};
 
 pub use crate::history::Which;

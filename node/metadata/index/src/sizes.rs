@@ -54,7 +54,7 @@ impl DocumentKind {
             | Self::StorageClass
             | Self::Fork
             | Self::OwnerLimits => 8,
-            Self::Decider | Self::LocalConditions => 1,
+            Self::Decider | Self::LocalConditions | Self::Failover => 1,
         };
         kib << 10
     }

@@ -9,8 +9,10 @@ pub(crate) mod remotes;
 pub(crate) mod table;
 pub(crate) mod user_fields;
 pub(crate) mod users;
+pub(crate) mod views;
 
 use meridian_types::Stamp;
+use meridian_types::encoding::VariantSince;
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
@@ -22,13 +24,14 @@ use crate::tables::kms_keys::KmsKeyRow;
 use crate::tables::remotes::RemoteRow;
 use crate::tables::table::Table;
 use crate::tables::users::{GroupRow, UserRow};
+use crate::tables::views::ViewRow;
 
 macro_rules! tables {
-    ($($variant:ident($row:ty)),* $(,)?) => {
+    ($($variant:ident($(#[$since:meta])? $row:ty)),* $(,)?) => {
         /// A row of any table. Discriminants are on disk: add new tables at the end.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
         pub enum TableRow {
-            $($variant(Box<$row>)),*
+            $($variant($(#[$since])? Box<$row>)),*
         }
 
         $(impl From<$row> for TableRow {
@@ -103,4 +106,5 @@ tables! {
     Class(ClassRow),
     Remote(RemoteRow),
     Datacenter(DatacenterRow),
+    View(#[serde(serialize_with = "VariantSince::<2>::serialize")] ViewRow),
 }

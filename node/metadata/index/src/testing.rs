@@ -83,7 +83,7 @@ pub(crate) fn chunk(number: u64, length: u32) -> ChunkRef {
 
 pub(crate) fn version(stamp: Stamp, sequence: u64, cursors: &[(u8, u64)], kind: VersionKind) -> ObjectVersion {
     let (version, cursors) = (VersionMode::Null.version_id(stamp), seen(cursors));
-    ObjectVersion { stamp, version, original: None, kind, origin: origin_at(sequence), cursors }
+    ObjectVersion { stamp, version, original: None, kind, origin: origin_at(sequence), cursors, decided_in: None }
 }
 
 pub(crate) fn put(key_text: &str, number: u64) -> Operation {

@@ -112,7 +112,15 @@ mod tests {
 
     fn object(stamp: Stamp) -> ObjectVersion {
         let (kind, origin) = (VersionKind::Object(ObjectBody::default()), OriginCursor::ZERO);
-        ObjectVersion { stamp, version: VersionId::Null, original: None, kind, origin, cursors: Default::default() }
+        ObjectVersion {
+            stamp,
+            version: VersionId::Null,
+            original: None,
+            kind,
+            origin,
+            cursors: Default::default(),
+            decided_in: None,
+        }
     }
 
     #[test]

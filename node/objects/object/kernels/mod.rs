@@ -156,6 +156,7 @@ fn version(number: u64) -> ObjectVersion {
         kind: VersionKind::Object(body(number)),
         origin: OriginCursor { incarnation: Incarnation(0), sequence: Sequence(number) },
         cursors: [].into_iter().collect(),
+        decided_in: None,
     }
 }
 

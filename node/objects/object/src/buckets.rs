@@ -10,7 +10,9 @@ pub(crate) mod deciders;
 mod delete;
 pub(crate) mod duplicates;
 pub(crate) mod event_rules;
+mod failover;
 mod home;
+pub(crate) mod keeping;
 pub(crate) mod left_write_freezes;
 pub(crate) mod limits;
 pub(crate) mod past_names;
@@ -22,6 +24,7 @@ mod set_aside;
 pub(crate) mod succession;
 pub(crate) mod takeover;
 pub(crate) mod vdisks;
+mod views;
 pub(crate) mod write_freezing;
 
 use std::collections::HashMap;

@@ -11,6 +11,7 @@ pub(crate) mod edit;
 pub(crate) mod get;
 pub(crate) mod head;
 pub(crate) mod list;
+mod lost_files;
 pub mod merge;
 pub(crate) mod put;
 mod read_lease;
@@ -41,6 +42,7 @@ use meridian_workers::Workers;
 use crate::acks::Acks;
 use crate::buckets::Buckets;
 use crate::buckets::deciders::{Following, HandOvers};
+use crate::buckets::keeping::ViewKeeper;
 use crate::buckets::left_write_freezes::LeftWriteFreezes;
 use crate::buckets::takeover::FormerHomes;
 use crate::encryption::DataKeys;
@@ -158,6 +160,8 @@ impl Objects {
         workers.spawn(FormerHomes::new(self.buckets.clone()));
         workers.spawn(HandOvers::new(self.buckets.clone()));
         workers.spawn(Following(self.buckets.clone()));
+        workers.spawn(ViewKeeper::new(self.buckets.clone()));
+        workers.spawn(lost_files::LostFiles(self.clone()));
         finish_left_renames(self.rows.clone(), workers);
         workers.spawn(ListedKeys::new(self.kms()));
         if let Some(renewal) = self.parts.data_keys.token_renewal() {

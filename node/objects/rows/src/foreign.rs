@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use meridian_chunks::{ForeignChunks, ForeignError};
-use meridian_index::{BucketHome, ChunkRef, NameHolder, UniqueName, WriteFreezeAttempt, WriteFreezeOutcome};
+use meridian_index::{
+    BucketHome, ChunkRef, NameHolder, UniqueName, ViewCall, ViewReply, WriteFreezeAttempt, WriteFreezeOutcome,
+};
 use meridian_replicator::{KnownCopy, OriginCursor};
 use meridian_types::{
     BucketId, CausalToken, DatacenterId, DatacenterName, EntryHash, Fid, Incarnation, LogPosition, PartitionId,
@@ -93,8 +95,8 @@ pub trait ForeignBytes: ForeignChunks {
 /// (freeze-bucket-everywhere).
 #[async_trait]
 pub trait OtherDatacenters: Send + Sync {
-    /// Makes every other member except `without` take one step of the write freeze. On success there is one report
-    /// from each of these members.
+    /// Makes every other member except those in `without` take one step of the write freeze. On success there is one
+    /// report from each of these members.
     ///
     /// # Errors
     /// `ForeignError::Unreachable` naming the first unreachable member. Other members may already be frozen.
@@ -103,7 +105,7 @@ pub trait OtherDatacenters: Send + Sync {
         bucket: BucketId,
         attempt: WriteFreezeAttempt,
         step: WriteFreezeStep,
-        without: Option<DatacenterId>,
+        without: &BTreeSet<DatacenterId>,
     ) -> Result<Vec<WriteFreezeReport>, ForeignError>;
 
     /// Returns the outcome of an attempt that another datacenter coordinated. The outcome is read from that
@@ -149,6 +151,22 @@ pub trait OtherDatacenters: Send + Sync {
         _if_only_writer: bool,
     ) -> Result<bool, ForeignError> {
         Err(ForeignError::no_member(decider))
+    }
+
+    /// Sends a call about failover to a member, which may be this datacenter. It ends within a few seconds.
+    ///
+    /// # Errors
+    /// `ForeignError`; a vote may have been stored.
+    async fn call_about_view(&self, member: DatacenterId, _call: ViewCall) -> Result<ViewReply, ForeignError> {
+        Err(ForeignError::no_member(member))
+    }
+
+    /// A time at or above the stamps of all rows and bytes that a member, which may be this datacenter, has stored.
+    ///
+    /// # Errors
+    /// `ForeignError`.
+    async fn now_in(&self, member: DatacenterId) -> Result<Timestamp, ForeignError> {
+        Err(ForeignError::no_member(member))
     }
 
     /// The time against which reclaim measures windows (`holds-arrive-first`), or an earlier one.

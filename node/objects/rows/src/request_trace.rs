@@ -80,6 +80,10 @@ pub(crate) struct MandateNeed {
     pub name: BucketName,
     pub decided: Decided,
     pub decider: DatacenterId,
+    /// `BucketRow::may_have_view`
+    pub may_have_view: bool,
+    /// Whether also its writes without a condition are decided: the bucket has a home with failover.
+    pub is_for_all: bool,
 }
 
 impl RequestTrace {

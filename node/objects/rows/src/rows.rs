@@ -6,6 +6,7 @@ mod locks;
 pub(crate) mod names;
 pub(crate) mod propose;
 mod small_bodies;
+mod standbys;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -20,6 +20,7 @@ use crate::error::reason_of;
 use crate::full_copy::FullCopy;
 use crate::full_copy::copy_source::hash_of;
 use crate::peers::{Source, open_batch};
+use crate::voiding::void_copied;
 
 /// The maximum number of rows that one raft command merges. Merging them takes a few milliseconds, during which the
 /// partition applies nothing else.
@@ -161,6 +162,9 @@ impl Copying {
         let mut stage = None;
         for piece in part.split(ROWS_IN_COMMAND_MAX) {
             let through = piece.through.clone();
+            if self.reason.is_served_meanwhile() {
+                void_copied((&self.full_copy.local, &self.full_copy.peers), self.partition, &piece.rows).await?;
+            }
             let adopted =
                 self.full_copy.local.meta.adopt(self.partition, piece).await.map_err(|error| error.to_string())?;
             match adopted {

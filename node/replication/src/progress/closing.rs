@@ -9,7 +9,7 @@
 //! unreachable node are not closed, so the data watermark (W_data) waits for that node.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
@@ -35,6 +35,10 @@ pub(crate) struct Closing {
     /// A write that waits for remote acknowledgement advances this datacenter's closed timestamp. This field holds the
     /// last timestamp that such a write has set. The lock is held while the timestamp is advanced.
     closed_for_acks: tokio::sync::Mutex<Timestamp>,
+    /// The number of calls of `shared_now`.
+    callers: AtomicU64,
+    /// The last result of `shared_now`, and the number of callers before it was determined.
+    shared: tokio::sync::Mutex<(u64, Timestamp)>,
 }
 
 impl Closing {
@@ -54,6 +58,8 @@ impl Closing {
             pacing: Arc::clone(pacing),
             files,
             closed_for_acks: tokio::sync::Mutex::new(Timestamp::ZERO),
+            callers: AtomicU64::new(0),
+            shared: tokio::sync::Mutex::new((0, Timestamp::ZERO)),
         })
     }
 
@@ -76,6 +82,16 @@ impl Closing {
         registry?;
         self.changes.notify_datacenters();
         Ok(now)
+    }
+
+    /// Like `close_now`. The callers that arrive during one round share the next.
+    pub async fn shared_now(&self) -> Result<Timestamp, ReplicationError> {
+        let number = self.callers.fetch_add(1, Ordering::SeqCst) + 1;
+        let mut shared = self.shared.lock().await;
+        if shared.0 < number {
+            *shared = (self.callers.load(Ordering::SeqCst), self.close_now().await?);
+        }
+        Ok(shared.1)
     }
 
     /// Makes all nodes of this datacenter respond to pulls at once, because a client waits for a write to arrive.

@@ -17,7 +17,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use http::StatusCode;
 use meridian_boxed::boxed;
-use meridian_index::{ChunkRef, UniqueName, WriteFreezeAttempt, WriteFreezeOutcome};
+use meridian_index::{ChunkRef, UniqueName, ViewCall, ViewReply, WriteFreezeAttempt, WriteFreezeOutcome};
 use meridian_object::{
     BudgetEvent, ForeignBytes, ForeignChunks, ForeignError, NameReply, OtherDatacenters, WriteFreezePosition,
     WriteFreezeReport, WriteFreezeStep,
@@ -35,6 +35,7 @@ use crate::full_copy::FullCopy;
 use crate::local::Local;
 use crate::peers::{LaneState, Link, PREFIX_LENGTH_SIZE, Peers, Sibling, Source, is_prefix, needle_path, prefix_path};
 use crate::progress::{Lags, Progress, Stable, Waits, Watermarks};
+use crate::requests::failover::FailoverCalls;
 use crate::requests::{RequestCounts, deciders, names, write_freezes};
 
 /// Deadline of one request for bytes that another node stores. A request reads at most one chunk of an object (4 MiB).
@@ -58,6 +59,7 @@ pub struct Remote {
     full_copy: Arc<FullCopy>,
     counts: Arc<RequestCounts>,
     layout: Arc<dyn VolumeLayout>,
+    pub(crate) failover: FailoverCalls,
 }
 
 impl Remote {
@@ -79,6 +81,7 @@ impl Remote {
             full_copy: Arc::clone(full_copy),
             counts: Arc::clone(counts),
             layout,
+            failover: FailoverCalls::new(local, peers, progress, full_copy),
         })
     }
 }
@@ -300,12 +303,12 @@ impl OtherDatacenters for Remote {
         bucket: BucketId,
         attempt: WriteFreezeAttempt,
         step: WriteFreezeStep,
-        without: Option<DatacenterId>,
+        without: &BTreeSet<DatacenterId>,
     ) -> Result<Vec<WriteFreezeReport>, ForeignError> {
         // Wait for all calls, even if one fails. When a write freeze is lifted, an unreachable member must not keep the
         // other members frozen.
         let sources = self.peers.sources().all();
-        let sources = sources.iter().filter(|source| Some(source.id()) != without);
+        let sources = sources.iter().filter(|source| !without.contains(&source.id()));
         let requests = sources.map(|source| self.write_freeze_at(source, bucket, attempt, step));
         futures::future::join_all(requests).await.into_iter().collect()
     }
@@ -363,6 +366,14 @@ impl OtherDatacenters for Remote {
     ) -> Result<bool, ForeignError> {
         let source = self.peers.sources().get(decider).ok_or_else(|| ForeignError::no_member(decider))?;
         deciders::move_at(&self.local, &source, bucket, to, if_only_writer).await
+    }
+
+    async fn call_about_view(&self, member: DatacenterId, call: ViewCall) -> Result<ViewReply, ForeignError> {
+        self.failover.call(member, call).await
+    }
+
+    async fn now_in(&self, member: DatacenterId) -> Result<Timestamp, ForeignError> {
+        self.failover.now_in(member).await
     }
 
     fn members(&self) -> Vec<(DatacenterId, DatacenterName)> {

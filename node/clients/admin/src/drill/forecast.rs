@@ -46,8 +46,11 @@ impl Forecast {
         let named = |is_one: &dyn Fn(&BucketInfo) -> bool| -> Vec<String> {
             buckets.iter().filter(|bucket| is_one(bucket)).map(|bucket| bucket.name.clone()).collect()
         };
-        let homes = named(&|bucket| bucket.home.as_deref() == Some(lost));
-        let decided = named(&|bucket| bucket.decider.as_deref() == Some(lost) && bucket.home.is_none());
+        let has_standby = |bucket: &BucketInfo| bucket.standbys.as_ref().is_some_and(|names| !names.is_empty());
+        let is_decided = |bucket: &BucketInfo| bucket.decider.as_deref() == Some(lost);
+        let homes = named(&|bucket| bucket.home.as_deref() == Some(lost) && !has_standby(bucket));
+        let decided = named(&|bucket| is_decided(bucket) && bucket.home.is_none() && !has_standby(bucket));
+        let failing_over = named(&|bucket| is_decided(bucket) && has_standby(bucket));
         let with_budget = named(&|bucket| bucket.max_loss.is_some() && !homes.contains(&bucket.name));
         let others = survivors.join(" and ");
         let mut expected = vec![
@@ -65,6 +68,9 @@ impl Forecast {
         }
         if !decided.is_empty() {
             expected.push(format!("Conditional writes that {lost} decides get 503 in {others}: {}.", list(&decided)));
+        }
+        if !failing_over.is_empty() {
+            expected.push(format!("A standby takes over from {lost}, also after the drill: {}.", list(&failing_over)));
         }
         if !with_budget.is_empty() {
             let (list, alone) = (list(&with_budget), if survivors.len() == 1 { &others } else { lost });

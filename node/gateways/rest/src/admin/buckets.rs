@@ -5,9 +5,9 @@ pub(crate) mod forks;
 use axum::Json;
 use axum::extract::Path;
 use meridian_admin_api::{
-    BucketChangeRequest, BucketClassRequest, BucketConditionsRequest, BucketHomeRequest, BucketInfo,
-    BucketOwnerRequest, BucketRequest, Done, DriveSettings, Duplicates, LossBudgetInfo, OwnerLimits, PageQuery,
-    QuotaInfo, TakenOver, WritesAtRisk,
+    BucketChangeRequest, BucketClassRequest, BucketConditionsRequest, BucketFailoverRequest, BucketHomeRequest,
+    BucketInfo, BucketOwnerRequest, BucketRequest, Done, DriveSettings, Duplicates, LossBudgetInfo, OwnerLimits,
+    PageQuery, QuotaInfo, TakenOver, WritesAtRisk,
 };
 use meridian_object::{
     ADMINISTRATOR, BucketRange, BucketRow, BucketSettings, DocumentKind, LossBudget, ObjectError, Objects, Quota,
@@ -26,7 +26,7 @@ use crate::openapi::QueryResult;
 routes! {
     list_buckets create_bucket show_bucket count_duplicates change_bucket delete_bucket fork_bucket set_bucket_owner
     set_bucket_class set_bucket_drive move_bucket_home take_over_bucket set_bucket_quota show_owner_limits
-    set_owner_limits set_bucket_loss_budget set_bucket_conditions
+    set_owner_limits set_bucket_loss_budget set_bucket_conditions set_bucket_failover
 }
 
 /// Parses the bucket in a path.
@@ -202,6 +202,16 @@ async fn set_bucket_conditions(
     reply(&state, &row).await
 }
 
+async fn set_bucket_failover(
+    state: AdminState,
+    Path(bucket): Path<String>,
+    request: Sent<BucketFailoverRequest>,
+) -> Reply<BucketInfo> {
+    let (request, name) = (request.read_as("request")?, bucket_named(&bucket)?);
+    let row = state.objects.buckets().set_failover(&name, request.failover).await?;
+    reply(&state, &row).await
+}
+
 async fn set_bucket_quota(state: AdminState, Path(bucket): Path<String>, quota: Sent<QuotaInfo>) -> Reply<BucketInfo> {
     let (quota, name) = (quota.read_as("request")?, bucket_named(&bucket)?);
     let row = state.objects.buckets().set_bucket_quota(&name, quota_of(quota)).await?;
@@ -282,6 +292,7 @@ fn bucket_info(objects: &Objects, row: &BucketRow, usage: Option<&UsageReport>) 
         class: meridian_object::Buckets::default_class(row).map(str::to_owned),
         home: objects.buckets().home_of(row),
         decider: objects.buckets().decider_name(row),
+        standbys: objects.buckets().standby_names(row),
         test_only_changed_unix_ms: row.artificial.map(|changed| changed.unix_ms()),
         drive: drive_info(row),
         fork: forks::fork_info(row),
@@ -298,7 +309,7 @@ fn bucket_info(objects: &Objects, row: &BucketRow, usage: Option<&UsageReport>) 
             .filter(|kind| {
                 use DocumentKind::{ExpiringObjects, Import, ImportProgress, LossBudget, Owner, Quota, StorageClass};
                 !matches!(kind, Quota | ExpiringObjects | LossBudget | Import | ImportProgress | StorageClass | Owner)
-                    && !matches!(kind, DocumentKind::Decider | DocumentKind::LocalConditions)
+                    && !matches!(kind, DocumentKind::Decider | DocumentKind::LocalConditions | DocumentKind::Failover)
             })
             .map(|kind| meridian_object::SettingName::Document(*kind).to_string())
             .collect(),

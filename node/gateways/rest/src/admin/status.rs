@@ -110,6 +110,7 @@ pub(super) async fn examined(state: &AdminState, depth: Depth) -> Status {
     if replication.datacenters.iter().any(|it| it.name == status.datacenter && it.conflicts > 0) {
         checks.extend(tokio::time::timeout(VDISKS_WAIT, conflicts::unreviewed(&state.objects)).await.ok().flatten());
     }
+    checks.extend(conditions::without_standby(&state.objects));
     notices.extend(conditions::decided_locally(&state.objects));
     let mut reported = Vec::new();
     for other in replication.datacenters.iter().filter(|other| other.name != status.datacenter) {

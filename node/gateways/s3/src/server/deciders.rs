@@ -23,7 +23,7 @@ use crate::server::forward::{Forward, Forwarded, Sender, Why, forwarded, streami
 
 /// With the value `local`, the datacenter that receives the request decides its conditions. The name has no
 /// `x-meridian-`, because stores that do not know it must not refuse it.
-const CONDITIONS_HEADER: &str = "meridian-conditions";
+pub(crate) const CONDITIONS_HEADER: &str = "meridian-conditions";
 /// Names the decider in the response to a request that was sent there.
 const DECIDED_HEADER: &str = "x-meridian-decided-in";
 /// The headers that make a write conditional.
@@ -117,12 +117,35 @@ pub(crate) async fn decided_elsewhere(
         _ => WrittenPositions::Many,
     };
     parts.extensions.insert(Sender { datacenter: objects.rows().datacenter(), written });
-    let mut response = forwarded(forward, decider, Why::Decider, streaming(parts, body), context).await?;
+    let exchange = forwarded(forward, decider, Why::Decider, streaming(parts, body), context);
+    let mut response = unless_deposed(objects, decider, context, exchange).await?;
     objects.rows().note_asked(bucket);
     if let Ok(name) = HeaderValue::from_str(&objects.rows().name_of(decider)) {
         response.headers_mut().insert(DECIDED_HEADER, name);
     }
     Ok(response)
+}
+
+/// Ends the exchange with a decider or a home when a failover replaces it. Its link may be silent, and not closed.
+///
+/// # Errors
+/// Those of `exchange`; `ServiceUnavailable`.
+pub(crate) async fn unless_deposed(
+    objects: &Objects,
+    decider: DatacenterId,
+    context: &RequestContext,
+    exchange: impl Future<Output = S3Result<Response<Body>>>,
+) -> S3Result<Response<Body>> {
+    let Some(bucket) = context.target.bucket().and_then(|name| name.parse().ok()) else { return exchange.await };
+    tokio::select! {
+        biased;
+        response = exchange => response,
+        () = objects.buckets().await_failover(&bucket, decider) => {
+            let name = objects.rows().name_of(decider);
+            let text = format!("Another datacenter has taken over from {name}. This write may have succeeded. Retry.");
+            Err(unavailable(text, 1))
+        }
+    }
 }
 
 /// Waits for the writes that the sender of a forwarded request had acknowledged. So a lock that a plain DELETE has

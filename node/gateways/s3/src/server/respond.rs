@@ -49,7 +49,9 @@ use crate::protocol::version_ids::is_foreign;
 use crate::server::addressing::check_style;
 use crate::server::admission::Admission;
 use crate::server::codec::Codec;
-use crate::server::deciders::{await_sender, decided_elsewhere, decider_elsewhere, note_conditions};
+use crate::server::deciders::{
+    CONDITIONS_HEADER, await_sender, decided_elsewhere, decider_elsewhere, note_conditions, unless_deposed,
+};
 use crate::server::forward::{
     Forward, Forwarded, Sender, Why, bodiless, forwarded, names_upload, streaming, upload_elsewhere,
 };
@@ -303,7 +305,11 @@ impl Responder {
             context.set_operation("Forwarded");
             let (parts, body) = request.into_parts();
             self.check_sender(&parts, context).boxed().await?;
-            return forwarded(forward, to, why, streaming(parts, body), context).boxed().await;
+            let exchange = forwarded(forward, to, why, streaming(parts, body), context).boxed();
+            return match self.objects().filter(|_| why == Why::Home) {
+                Some(objects) => unless_deposed(objects, to, context, exchange).boxed().await,
+                None => exchange.await,
+            };
         }
         if let Some((forward, objects)) = self.forward.as_ref().zip(self.objects()) {
             if let Some(decider) = decider_elsewhere(&**forward, objects, &request, context) {
@@ -474,7 +480,8 @@ impl Responder {
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
         let came_here = parts.extensions.get::<Forwarded>().is_none();
         let is_in_session = self.forward.is_some() && parts.headers.contains_key(AFTER_HEADER);
-        (is_read && came_here && is_in_session).then(|| Box::new(parts.clone()))
+        let may_leave = came_here && !parts.headers.contains_key(CONDITIONS_HEADER);
+        (is_read && may_leave && is_in_session).then(|| Box::new(parts.clone()))
     }
 
     /// Forwards a read that has timed out while waiting for the writes in its causal token (session-waits-for-token).

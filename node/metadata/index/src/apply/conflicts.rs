@@ -26,6 +26,13 @@ impl Apply<'_, '_> {
         loser: &ObjectVersion,
     ) -> Result<(), MachineError> {
         let lost = LostWrite::from(&loser.kind);
+        if loser.stamp.datacenter == self.datacenter()
+            && self.level() > FeatureLevel::FIRST
+            && conflicts::is_file(key, loser)
+            && self.view.get(&keys::conflict(loser.stamp, bucket, key.as_str()))?.is_none()
+        {
+            self.view.put(keys::lost_file(loser.stamp, bucket, key.as_str()), Vec::new());
+        }
         let row = ConflictRow::Object { bucket, key: key.clone(), winner, loser: loser.stamp, lost };
         self.record_conflict(bucket, key.as_str(), &row)
     }
@@ -75,8 +82,7 @@ impl Apply<'_, '_> {
         let Some(row) = collect(self.view, keys::CONFLICTS, &end, 1, |row, _| Ok(Some(row.to_vec())))?.pop() else {
             return Err(MachineError::Invariant(format!("{} conflicts counted, none kept", self.state.conflicts)));
         };
-        let loser = row.get(1..).and_then(|rest| Stamp::from_bytes(*rest.first_chunk()?).ok());
-        if let Some(((bucket, key), loser)) = keys::parse_conflict(&row).zip(loser) {
+        if let Some(((bucket, key), loser)) = keys::parse_conflict(&row).zip(keys::parse_loser(&row)) {
             self.view.delete(keys::unseen_loser(bucket, &key, loser));
         }
         self.view.delete(row);

@@ -17,12 +17,16 @@ pub(super) fn admit(
     stamp: Stamp,
     decided: &Decided,
 ) -> Result<Option<Refusal>, MachineError> {
-    let Decided { succession, asker } = decided;
-    // A home takes all writes, and so decides too.
-    if write_freezes::has_home(apply, succession.bucket)? || Planted::MandateIgnored.is_enabled() {
+    let Decided { succession, asker, reign } = decided;
+    let known = mandate(apply.view, succession.bucket)?;
+    if Mandate::reign(known.as_ref()) != *reign {
+        return Ok(Some(Refusal::NoMandate));
+    }
+    // A home was given all writes when it was set. That no longer holds after a takeover.
+    let has_takeover = known.as_ref().is_some_and(|known| known.takeover.is_some());
+    if (!has_takeover && write_freezes::has_home(apply, succession.bucket)?) || Planted::MandateIgnored.is_enabled() {
         return Ok(None);
     }
-    let known = mandate(apply.view, succession.bucket)?;
     let is_behind = known.as_ref().is_some_and(|known| !has_applied(apply, succession, known));
     if succession.holder(known.as_ref()) != apply.datacenter() || is_behind {
         return Ok(Some(Refusal::NoMandate));
@@ -31,11 +35,9 @@ pub(super) fn admit(
 }
 
 fn has_applied(apply: &Apply<'_, '_>, succession: &Succession, mandate: &Mandate) -> bool {
-    let is_awaited = |origin| origin != apply.datacenter() && !succession.forgotten.contains(&origin);
-    let mut awaited = mandate.needs.iter().filter(|(origin, _)| is_awaited(*origin));
+    let mut unmet = mandate.unmet(succession, apply.datacenter(), &apply.state.cursors);
     let is_agreed = mandate.takeover.as_ref().is_none_or(|it| it.missing(&succession.forgotten).next().is_none());
-    (awaited.all(|(origin, position)| apply.state.cursors.get(origin) >= position)
-        || Planted::MandateBeforeWrites.is_enabled())
+    (unmet.next().is_none() || Planted::MandateBeforeWrites.is_enabled())
         && (is_agreed || Planted::TakeoverWithoutAgreement.is_enabled())
 }
 

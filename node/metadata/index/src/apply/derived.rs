@@ -251,7 +251,8 @@ pub(super) fn restore_copied_name(
     } else {
         let (origin, cursors, kind) = (apply.next_position(), apply.state.cursors.clone(), VersionKind::Tombstone);
         apply.append_log(stamp, Mutation::Removed { bucket, key: key.clone(), version: after }.encode());
-        let tombstone = ObjectVersion { stamp, version, original: None, kind, origin, cursors };
+        let tombstone =
+            ObjectVersion { stamp, version, original: None, kind, origin, cursors, decided_in: apply.decided_in() };
         apply.place(bucket, &key, tombstone, Some(removal))?;
     }
     Ok(Outcome::Object(ObjectOutcome::Stored { stamp, version, replaced: true }))
@@ -367,7 +368,7 @@ pub(super) fn removal(apply: &Apply<'_, '_>, stamp: Stamp, after: Stamp, mode: V
         VersionMode::Versioned | VersionMode::At(_) => (stamp, VersionId::Stamp(after), VersionKind::DeleteMarker),
     };
     let origin = if version == VersionId::Null { OriginCursor::ZERO } else { apply.next_position() };
-    ObjectVersion { stamp, version, original, kind, origin, cursors }
+    ObjectVersion { stamp, version, original, kind, origin, cursors, decided_in: apply.decided_in() }
 }
 
 /// Returns the current object and the mode of a change that follows it, or the outcome that refuses the change.

@@ -157,7 +157,8 @@ pub(super) fn fall_back(
         let (origin, cursors) = (apply.next_position(), apply.state.cursors.clone());
         apply.append_log(stamp, Mutation::Removed { bucket, key: key.clone(), version: removed }.encode());
         let kind = VersionKind::Tombstone;
-        let tombstone = ObjectVersion { stamp, version, original: None, kind, origin, cursors };
+        let tombstone =
+            ObjectVersion { stamp, version, original: None, kind, origin, cursors, decided_in: apply.decided_in() };
         apply.place(bucket, &key, tombstone, Some(existing))?;
         return Ok(outcome);
     }

@@ -85,7 +85,15 @@ pub(super) fn remove_imported(
     let mutation = Mutation::Imported { bucket, key: key.clone(), mode, kind, original: original.clone() };
     apply.append_log(stamp, mutation.encode());
     let kind = VersionKind::Tombstone;
-    let tombstone = ObjectVersion { stamp, version, original: Some(original), kind, origin, cursors };
+    let tombstone = ObjectVersion {
+        stamp,
+        version,
+        original: Some(original),
+        kind,
+        origin,
+        cursors,
+        decided_in: apply.decided_in(),
+    };
     apply.place(bucket, &key, tombstone, Some(existing))?;
     Ok(Outcome::Object(ObjectOutcome::Deleted { stamp, existed, version: Some(version), marker }))
 }
@@ -137,7 +145,8 @@ pub(super) fn withdraw_row(
         let mutation = Mutation::Imported { bucket, key: key.clone(), mode, kind, original: original.clone() };
         apply.append_log(stamp, mutation.encode());
         let (kind, original) = (VersionKind::Tombstone, Some(original));
-        let tombstone = ObjectVersion { stamp, version, original, kind, origin, cursors };
+        let tombstone =
+            ObjectVersion { stamp, version, original, kind, origin, cursors, decided_in: apply.decided_in() };
         apply.place(bucket, &key, tombstone, Some(existing))?;
         return Ok(outcome);
     }

@@ -195,6 +195,7 @@ pub(super) fn remove_old_name(
         kind: VersionKind::Tombstone,
         origin: OriginCursor::ZERO,
         cursors,
+        decided_in: None,
     };
     let mutation =
         Mutation::Moved { bucket, key: key.clone(), version, row: Box::new(tombstone.clone()), chunks: chunks.clone() };

@@ -246,7 +246,15 @@ pub(super) fn delete_version(
         VersionId::Stamp(version) => Mutation::Removed { bucket, key: key.clone(), version },
     };
     apply.append_log(stamp, mutation.encode());
-    let tombstone = ObjectVersion { stamp, version, original: None, kind: VersionKind::Tombstone, origin, cursors };
+    let tombstone = ObjectVersion {
+        stamp,
+        version,
+        original: None,
+        kind: VersionKind::Tombstone,
+        origin,
+        cursors,
+        decided_in: apply.decided_in(),
+    };
     apply.place(bucket, &key, tombstone, existing)?;
     Ok(outcome)
 }
@@ -405,7 +413,15 @@ pub(super) fn store_named(
         }
         _ => unreachable!("made above"),
     };
-    let version = ObjectVersion { stamp, version: mode.version_id(stamp), original, kind, origin, cursors };
+    let version = ObjectVersion {
+        stamp,
+        version: mode.version_id(stamp),
+        original,
+        kind,
+        origin,
+        cursors,
+        decided_in: apply.decided_in(),
+    };
     apply.place(bucket, &key, version, existing)?;
     Ok(None)
 }

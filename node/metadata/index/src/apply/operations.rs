@@ -7,7 +7,7 @@ use crate::apply::objects::{self, New, Source};
 use crate::apply::uploads::{self, Choice};
 use crate::apply::{
     Apply, buckets, deciders, derived, drives, edits, fall_backs, forks, holds, imports, moves, restores, takeovers,
-    users, vdisks,
+    users, vdisks, views,
 };
 use crate::log::mutations::Mutation;
 use crate::reservations::reserve;
@@ -176,6 +176,10 @@ fn recovery_operation(
             Ok(Outcome::LateWritesExpected)
         }
         RecoveryOperation::ReviewConflicts { bucket, .. } => apply.review_conflicts(bucket),
+        RecoveryOperation::EndLostFile { bucket, key, loser } => {
+            apply.view.delete(keys::lost_file(loser, bucket, key.as_str()));
+            Ok(Outcome::ConflictsReviewed)
+        }
     }
 }
 
@@ -222,6 +226,10 @@ fn catalog_operation(
         CatalogOperation::ReserveName { digest, by } => {
             Ok(Outcome::NameReserved { is_granted: reserve(apply.view, digest, by, stamp.timestamp)? })
         }
+        CatalogOperation::LearnView { bucket, view } => {
+            views::learn(apply, stamp, bucket, *view).map(|()| Outcome::Row(Ok(())))
+        }
+        CatalogOperation::Vote { bucket, motion } => views::vote(apply, stamp, bucket, &motion),
     }
 }
 

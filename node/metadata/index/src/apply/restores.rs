@@ -109,7 +109,15 @@ fn restore_key(apply: &mut Apply<'_, '_>, stamp: Stamp, write: RestoreWrite) -> 
     }
     let kind = if mode == VersionMode::Null { VersionKind::Tombstone } else { VersionKind::DeleteMarker };
     let (origin, cursors) = (apply.next_position(), apply.state.cursors.clone());
-    let mut row = ObjectVersion { stamp, version, original: Some(Original::restored(position)), kind, origin, cursors };
+    let mut row = ObjectVersion {
+        stamp,
+        version,
+        original: Some(Original::restored(position)),
+        kind,
+        origin,
+        cursors,
+        decided_in: apply.decided_in(),
+    };
     if let Some((class, list, body)) = object {
         let (attributes, chunks) = (body.restored_attributes(), list.chunks.clone());
         let needs_first_fids = attributes.encryption.is_some() && !list.first_fids.is_empty();

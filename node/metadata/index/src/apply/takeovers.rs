@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_replicator::{CursorVector, LogEntry};
-use meridian_types::{BucketId, DatacenterId, ObjectKey, Planted, Stamp};
+use meridian_types::{BucketId, DatacenterId, ObjectKey, Planted, Stamp, Timestamp};
 
 use crate::apply::deciders::log_mandate;
 use crate::apply::machine::MachineError;
@@ -27,7 +27,9 @@ pub(super) fn step(
     operation: TakeoverOperation,
 ) -> Result<Outcome, MachineError> {
     match operation {
-        TakeoverOperation::Begin { bucket, deposed, awaited } => begin(apply, stamp, bucket, deposed, awaited)?,
+        TakeoverOperation::Begin { bucket, reign, deposed, awaited } => {
+            begin(apply, stamp, bucket, reign, deposed, awaited)?
+        }
         TakeoverOperation::Agree { bucket } => agree(apply, stamp, bucket)?,
         TakeoverOperation::Void(late) => return void(apply, stamp, *late),
         TakeoverOperation::Pass { bucket, origin, through } => {
@@ -45,15 +47,22 @@ fn begin(
     apply: &mut Apply<'_, '_>,
     stamp: Stamp,
     bucket: BucketId,
-    deposed: Option<DatacenterId>,
+    reign: Option<u64>,
+    deposed: BTreeSet<DatacenterId>,
     awaited: BTreeSet<DatacenterId>,
 ) -> Result<(), MachineError> {
+    let known = mandate(apply.view, bucket)?;
+    let present = Mandate::reign(known.as_ref());
+    if reign.is_some_and(|reign| reign <= present) {
+        return Ok(());
+    }
     // The log of a datacenter that was deposed earlier may still have late writes, ahead of any agreement.
-    let earlier = mandate(apply.view, bucket)?.and_then(|known| known.takeover);
+    let earlier = known.and_then(|known| known.takeover);
     let still_deposed = awaited.iter().copied().filter(|it| earlier.as_ref().is_some_and(|known| known.excludes(*it)));
     let deposed: BTreeSet<DatacenterId> = still_deposed.chain(deposed).collect();
     let passed = applied_of(apply, &deposed);
-    let takeover = Takeover { began: stamp, at: apply.next_position(), deposed, awaited, passed };
+    let (reign, at) = (reign.unwrap_or(present), apply.next_position());
+    let takeover = Takeover { reign, began: stamp, at, deposed, awaited, passed };
     let (to, needs) = (apply.datacenter(), CursorVector::new());
     log_mandate(apply, stamp, bucket, Mandate { given: stamp, to, needs, takeover: Some(Box::new(takeover)) })
 }
@@ -79,14 +88,16 @@ fn applied_of(apply: &Apply<'_, '_>, origins: &BTreeSet<DatacenterId>) -> Cursor
 
 /// Write freezes are ignored, because their coordinator waits until the late write has been merged.
 fn void(apply: &mut Apply<'_, '_>, stamp: Stamp, late: LateWrite) -> Result<Outcome, MachineError> {
-    let LateWrite { bucket, key, row: late, .. } = late;
+    let LateWrite { bucket, key, row: late, logged, .. } = late;
     let existing = versions::version_row(apply.view, bucket, &key, late.version)?;
     if !matches!(merge(existing.as_ref(), &late), Merge::Incoming { .. }) {
         return Ok(Outcome::HandedOver);
     }
     let is_removal = late.kind == VersionKind::Tombstone;
     match (existing, late.version) {
-        (Some(existing), _) if existing.body().is_some() => return guard(apply, stamp, bucket, key, existing),
+        (Some(existing), _) if existing.body().is_some() => {
+            return guard(apply, (stamp, logged), bucket, key, existing);
+        }
         (None, _) if is_removal => {}
         (existing, VersionId::Null) => repeat_absence(apply, stamp, bucket, key, existing)?,
         (None, version @ VersionId::Stamp(id)) => {
@@ -100,11 +111,11 @@ fn void(apply: &mut Apply<'_, '_>, stamp: Stamp, late: LateWrite) -> Result<Outc
     Ok(Outcome::HandedOver)
 }
 
-/// Gives a version the guard of a lock that ends at once. So it outlives all earlier changes that have not seen this
-/// entry, and keeps its stamp and its chunks.
+/// Gives a version the guard of a lock that has ended at the time `late`. So it outlives the changes until then that
+/// have not seen this entry, and keeps its stamp and its chunks.
 fn guard(
     apply: &mut Apply<'_, '_>,
-    stamp: Stamp,
+    (stamp, late): (Stamp, Timestamp),
     bucket: BucketId,
     key: ObjectKey,
     existing: ObjectVersion,
@@ -115,7 +126,7 @@ fn guard(
     }
     let mut row = existing.clone();
     if let VersionKind::Object(body) = &mut row.kind {
-        body.annotations.get_or_insert_default().guards.record_instant(stamp, apply.next_position());
+        body.annotations.get_or_insert_default().guards.record_past(stamp, apply.next_position(), late);
     }
     apply.append_log(stamp, Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) }.encode());
     apply.place(bucket, &key, row, Some(existing))?;
@@ -144,7 +155,7 @@ fn repeat_absence(
 /// Call this before the entry of the row is appended to the log.
 fn new_row(apply: &Apply<'_, '_>, stamp: Stamp, version: VersionId, kind: VersionKind) -> ObjectVersion {
     let (origin, cursors) = (apply.next_position(), apply.state.cursors.clone());
-    ObjectVersion { stamp, version, original: None, kind, origin, cursors }
+    ObjectVersion { stamp, version, original: None, kind, origin, cursors, decided_in: apply.decided_in() }
 }
 
 /// The outcome of a batch that must wait. It has the last late write and the last late removal of each row.
@@ -156,17 +167,13 @@ pub(super) fn late_in<'b>(
     for (index, (entry, mutation)) in (0..).zip(batch).filter(|(_, (entry, _))| entry.is_decided) {
         let Some(bucket) = mutation.written_bucket() else { continue };
         let takeover = mandate(apply.view, bucket)?.and_then(|known| known.takeover);
-        if takeover.is_some_and(|takeover| takeover.holds_back(entry))
+        if takeover.is_some_and(|takeover| takeover.holds_back(entry.stamp.datacenter, entry.cursor(), &entry.cursors))
             && !Planted::LateDecisionApplies.is_enabled()
-            && let Some((bucket, key, mut row)) = version_of(entry.clone(), mutation.clone())
+            && let Some((bucket, key, row)) = version_of(entry.clone(), mutation.clone())
         {
-            if row.kind.is_visible() {
-                row.kind = VersionKind::DeleteMarker;
-            }
             first.get_or_insert(index);
             let name = (bucket, key.clone(), row.version.stamp(), row.kind == VersionKind::Tombstone);
-            let (logged, position) = (entry.stamp.timestamp, entry.cursor());
-            writes.insert(name, LateWrite { bucket, key, row, logged, position });
+            writes.insert(name, LateWrite::new((bucket, key), row, entry.stamp.timestamp, entry.cursor()));
         }
     }
     Ok(first.map(|first| ForeignOutcome::Late { first, writes: writes.into_values().collect() }))

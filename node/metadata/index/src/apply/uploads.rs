@@ -103,6 +103,14 @@ pub(super) fn complete_upload(
 ) -> Result<Outcome, MachineError> {
     let Choice { parts: choices, mode, condition, checksums } = choice;
     if let Some(response) = local::remembered(apply, &keys::completion(upload))? {
+        // A takeover may have reverted a completion that was never acknowledged.
+        if let Outcome::Upload(UploadOutcome::Completed { stamp, .. }) = &response
+            && apply.is_decided
+            && super::takeovers::has_deposed(apply, bucket, stamp.datacenter)?
+            && crate::kv::KvRead::get(apply.view, &keys::conflict(*stamp, bucket, key.as_str()))?.is_some()
+        {
+            return Ok(Outcome::Upload(UploadOutcome::NoSuchUpload));
+        }
         return Ok(response);
     }
     if let Some(refusal) = write_freezes::refusal(apply, bucket)? {

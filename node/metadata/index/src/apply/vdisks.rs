@@ -134,7 +134,7 @@ impl Operation {
             // These remove only rows whose bytes are lost, and markers that hide nothing.
             Self::Recovery(RecoveryOperation::FallBack { .. }) | Self::Fork(_) => None,
             Self::Takeover(step) => Some(step.bucket()),
-            Self::Recovery(RecoveryOperation::ReviewConflicts { .. }) => None,
+            Self::Recovery(RecoveryOperation::ReviewConflicts { .. } | RecoveryOperation::EndLostFile { .. }) => None,
             // A client's DeleteBucket has a write freeze, which no disk allows.
             Self::Bucket(BucketOperation::Create { .. } | BucketOperation::Delete { .. }) => None,
             Self::Rename(RenameOperation::DecideMove { .. }) | Self::Vdisk(_) | Self::Hold(_) | Self::Catalog(_) => {

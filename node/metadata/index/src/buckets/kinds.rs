@@ -98,6 +98,7 @@ capabilities! {
     DefaultEncryption [Y, Y, N, Y, Y, N, N] "changes of the default encryption"
     Home              [Y, Y, Y, Y, Y, N, N] "a home"
     Decider           [Y, Y, Y, Y, Y, N, N] "a datacenter that decides conditional writes"
+    Failover          [Y, Y, N, Y, Y, N, N] "failover without an operator"
     Versioning        [Y, Y, N, N, Y, N, N] "versioning"
     ObjectLock        [Y, Y, N, N, Y, N, N] "object lock"
     Lifecycle         [Y, Y, N, N, Y, N, N] "lifecycle rules"
@@ -202,6 +203,7 @@ impl Capability {
                 Document::StorageClass => Self::DefaultClass,
                 Document::OwnerLimits => Self::OwnerLimits,
                 Document::Decider | Document::LocalConditions => Self::Decider,
+                Document::Failover => Self::Failover,
                 Document::Drive | Document::Fork | Document::Vdisk => return None,
             },
         })

@@ -79,6 +79,9 @@ pub enum DocumentKind {
     /// If this document is present, each datacenter decides the conditional writes that it receives.
     #[serde(serialize_with = "VariantSince::<2>::unit")]
     LocalConditions,
+    /// `on` or `off`: whether another datacenter takes over from a silent decider. It is never removed.
+    #[serde(serialize_with = "VariantSince::<2>::unit")]
+    Failover,
 }
 
 /// Names one setting of a bucket. Discriminants are on disk.
@@ -129,6 +132,7 @@ impl fmt::Display for SettingName {
                 DocumentKind::OwnerLimits => "owner-limits",
                 DocumentKind::Decider => "decider",
                 DocumentKind::LocalConditions => "local-conditions",
+                DocumentKind::Failover => "failover",
             },
         })
     }

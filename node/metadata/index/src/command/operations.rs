@@ -104,9 +104,10 @@ impl Operation {
     }
 
     /// The bucket, if the operation replaces or removes an object only in a certain state. In a conditional request,
-    /// such an operation needs the bucket's mandate (`one-winner`).
-    pub fn conditional_bucket(&self) -> Option<BucketId> {
-        use ObjectOperation::{Delete, DeleteMatched, DeleteVersion, Edit, Put};
+    /// such an operation needs the bucket's mandate (`one-winner`). With `or_plain`, the operations of clients count
+    /// also without a condition.
+    pub fn conditional_bucket(&self, or_plain: bool) -> Option<BucketId> {
+        use ObjectOperation::{Annotate, Delete, DeleteMatched, DeleteVersion, Edit, Put};
         use RenameOperation::{ClaimName, PrepareMove, TakeChunks, TakeCopy};
         match self {
             Self::Object(
@@ -118,8 +119,9 @@ impl Operation {
             | Self::Upload(UploadOperation::Complete { bucket, condition, .. })
             | Self::Rename(TakeChunks { bucket, condition, .. } | TakeCopy { bucket, condition, .. })
             | Self::Import(ImportOperation::Remove { bucket, condition, .. }) => {
-                (*condition != Condition::None).then_some(*bucket)
+                (or_plain || *condition != Condition::None).then_some(*bucket)
             }
+            Self::Object(Annotate { bucket, .. }) => or_plain.then_some(*bucket),
             Self::Object(Edit(edit)) => Some(edit.bucket),
             Self::Rename(PrepareMove { bucket, .. } | ClaimName { bucket, .. }) => Some(*bucket),
             _ => None,
@@ -165,6 +167,8 @@ fn name_in_table(operation: &CatalogOperation) -> Option<UniqueName> {
         CatalogOperation::PutClass { .. }
         | CatalogOperation::PutRemote { .. }
         | CatalogOperation::ChangeDatacenter { .. }
-        | CatalogOperation::ReserveName { .. } => None,
+        | CatalogOperation::ReserveName { .. }
+        | CatalogOperation::LearnView { .. }
+        | CatalogOperation::Vote { .. } => None,
     }
 }

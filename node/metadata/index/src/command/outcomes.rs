@@ -1,6 +1,6 @@
 //! What applying a command returns.
 
-use meridian_replicator::Cursor;
+use meridian_replicator::{Cursor, Vote};
 use meridian_types::encoding::VariantSince;
 use meridian_types::{DatacenterId, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -64,6 +64,7 @@ pub enum Outcome {
     HandedOver,
     #[serde(serialize_with = "VariantSince::<2>::unit")]
     ConflictsReviewed,
+    Voted(#[serde(serialize_with = "VariantSince::<2>::serialize")] Box<Vote>),
 }
 
 /// The refusals that belong to no single subject, from the partition down to the version.
@@ -107,7 +108,8 @@ pub enum Refusal {
     /// The chunks of the version are being moved to another key.
     BeingRenamed,
     /// Another datacenter holds the bucket's mandate in this partition, or this one has not applied all that the
-    /// earlier holders had. A retry of a write under the same request id is evaluated again.
+    /// earlier holders had, or the proposal names another reign. A retry of a write under the same request id is
+    /// evaluated again.
     #[serde(serialize_with = "VariantSince::<2>::unit")]
     NoMandate,
 }

@@ -86,7 +86,7 @@ impl ComparedRow {
     pub(crate) fn content(&self) -> Vec<u8> {
         match self {
             Self::Version { version, .. } => {
-                let ObjectVersion { stamp, version, original, kind, origin: _, cursors: _ } = &**version;
+                let ObjectVersion { stamp, version, original, kind, origin: _, cursors: _, decided_in: _ } = &**version;
                 encode_message(&(stamp, version, original, kind))
             }
             Self::Bucket(stored) => {

@@ -8,16 +8,19 @@
 
 use std::collections::BTreeSet;
 
-use meridian_replicator::{CursorVector, LogEntry, OriginCursor};
+use meridian_replicator::{CursorVector, OriginCursor};
 use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Sequence, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::objects::row::ObjectVersion;
+use crate::objects::row::{ObjectVersion, VersionKind};
 
 /// The last takeover of a mandate. Every later handover carries it along.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Takeover {
-    /// The stamp and the position of the heir's log entry. Of two takeovers, the one with the greater stamp counts.
+    /// The last reign of the bucket's views, or 0. Of two takeovers, that of the later reign counts, and then the one
+    /// with the greater stamp.
+    pub reign: u64,
+    /// The stamp and the position of the heir's log entry.
     pub began: Stamp,
     pub at: OriginCursor,
     pub deposed: BTreeSet<DatacenterId>,
@@ -53,11 +56,10 @@ impl Takeover {
     }
 
     /// Whether a decided write is late, and has not been made to lose yet.
-    pub(crate) fn holds_back(&self, entry: &LogEntry) -> bool {
-        let origin = entry.stamp.datacenter;
+    pub(crate) fn holds_back(&self, origin: DatacenterId, position: OriginCursor, seen: &CursorVector) -> bool {
         self.deposed.contains(&origin)
-            && entry.cursors.get(self.began.datacenter) < self.at
-            && entry.cursor() > self.passed.get(origin)
+            && seen.get(self.began.datacenter) < self.at
+            && position > self.passed.get(origin)
     }
 }
 
@@ -73,11 +75,26 @@ pub struct LateWrite {
     pub position: OriginCursor,
 }
 
+impl LateWrite {
+    pub(crate) fn new(
+        (bucket, key): (BucketId, ObjectKey),
+        mut row: ObjectVersion,
+        logged: Timestamp,
+        position: OriginCursor,
+    ) -> Self {
+        if row.kind.is_visible() {
+            row.kind = VersionKind::DeleteMarker;
+        }
+        Self { bucket, key, row, logged, position }
+    }
+}
+
 /// The outcome of each operation is `HandedOver`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum TakeoverOperation {
-    /// Makes this datacenter the holder. `awaited` has all others, including `deposed`.
-    Begin { bucket: BucketId, deposed: Option<DatacenterId>, awaited: BTreeSet<DatacenterId> },
+    /// Makes this datacenter the holder. `awaited` has all others, including `deposed`. With a `reign`, it changes
+    /// nothing if that or a later one has begun.
+    Begin { bucket: BucketId, reign: Option<u64>, deposed: BTreeSet<DatacenterId>, awaited: BTreeSet<DatacenterId> },
     /// Tells the heir what this datacenter has applied.
     Agree { bucket: BucketId },
     /// Makes the row of a key win against a late write. Its proposal needs the mandate, and a stamp above the write.

@@ -129,6 +129,7 @@ pub(crate) fn outranks_all_through(version: &ObjectVersion, time: Timestamp) -> 
         kind: VersionKind::Tombstone,
         origin: OriginCursor::ZERO,
         cursors: CursorVector::default(),
+        decided_in: None,
     };
     outranks(version, &highest)
 }

@@ -38,6 +38,8 @@ prefixes! {
     UNSEEN_LOSERS = b"*";
     /// `bucket(16)`: the number of conflicts that nobody has reviewed.
     UNREVIEWED = b"&";
+    /// As `CONFLICTS`: a file of this datacenter that has lost, and is still to be copied beside the winner.
+    LOST_FILES = b"!";
     /// `datacenter(1) stamp(9) bucket(16) key 00`: a write that was lost with this datacenter, and was reverted here.
     LOST_WRITES = b"X";
     /// `bucket(16)`: what the bucket stores here.
@@ -174,6 +176,10 @@ prefixes! {
     CLASSES = b"C";
     /// `name`: a remote store.
     REMOTES = b"S";
+    /// `bucket`, in hex: the latest view of a bucket with failover.
+    VIEWS = b"(";
+    /// `bucket(16)`: the votes of this datacenter for the next view.
+    VOTES = b")";
 }
 
 #[cfg(test)]
@@ -195,6 +201,6 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let all: Vec<u8> = ALL.iter().map(|(_, prefix)| prefix[0]).collect();
-        assert_eq!(all, b"ozTvGupqWk*&XB<>stHFlrcijmnfeQO#$%[]LMNARYZ{|}~EJKDbd_IV@hUawy^`=gxPCS");
+        assert_eq!(all, b"ozTvGupqWk*&!XB<>stHFlrcijmnfeQO#$%[]LMNARYZ{|}~EJKDbd_IV@hUawy^`=gxPCS()");
     }
 }

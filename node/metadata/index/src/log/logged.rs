@@ -83,8 +83,8 @@ pub(crate) fn version_in(entry: LogEntry) -> Option<(BucketId, ObjectKey, Object
 /// Like `version_in`, for a caller that has already decoded the entry's mutation.
 pub(crate) fn version_of(entry: LogEntry, mutation: Mutation) -> Option<(BucketId, ObjectKey, ObjectVersion)> {
     let (stamp, origin) = (entry.stamp, entry.cursor());
-    let new =
-        |version, original, kind| ObjectVersion { stamp, version, original, kind, origin, cursors: entry.cursors };
+    let (cursors, decided_in) = (entry.cursors, entry.is_decided.then_some(stamp.datacenter));
+    let new = |version, original, kind| ObjectVersion { stamp, version, original, kind, origin, cursors, decided_in };
     match mutation {
         Mutation::Object { bucket, key, mode, kind } => Some((bucket, key, new(mode.version_id(stamp), None, kind))),
         Mutation::Imported { bucket, key, mode, kind, original } => {

@@ -82,9 +82,9 @@ impl Guards {
         self.add(&Guard { changed: stamp, locked_at, until_unix_ms, hold, governance });
     }
 
-    /// Records a lock that ends with the millisecond of its stamp, and that clients never see.
-    pub(crate) fn record_instant(&mut self, stamp: Stamp, origin: OriginCursor) {
-        let (until_unix_ms, none) = (stamp.timestamp.unix_ms() + 1, Claim::NONE);
+    /// Records a lock that has ended with the millisecond of `through`, and that clients never see.
+    pub(crate) fn record_past(&mut self, stamp: Stamp, origin: OriginCursor, through: meridian_types::Timestamp) {
+        let (until_unix_ms, none) = (through.unix_ms() + 1, Claim::NONE);
         self.add(&Guard { changed: stamp, locked_at: origin, until_unix_ms, hold: none, governance: none });
     }
 

@@ -5,6 +5,7 @@
 //! one-chunk object without headers takes at most 150 bytes in addition to its key.
 
 use meridian_replicator::{CursorVector, OriginCursor};
+use meridian_types::encoding::FieldSince;
 use meridian_types::{DatacenterId, RecordError, Stamp};
 use serde::{Deserialize, Serialize};
 
@@ -188,6 +189,10 @@ pub struct ObjectVersion {
     /// How far the writing datacenter had applied the logs of the other datacenters in this partition, at the time of
     /// the write. It is used to detect concurrent writes (concurrency-without-clocks).
     pub cursors: CursorVector,
+    /// The datacenter that has written the row with its mandate. A full copy has no log entry that would say so
+    /// (`late-decisions-never-apply`).
+    #[serde(with = "FieldSince::<2>")]
+    pub decided_in: Option<DatacenterId>,
 }
 
 impl ObjectVersion {

@@ -231,6 +231,12 @@ queries! { kv;
     197 Lookup MandateChanges {} -> u64 = deciders::mandate_changes(kv);
     198 Lookup AskerRunOf { bucket: BucketId } -> Option<crate::AskerRun> =
         crate::record::read(kv, &keys::asker_run(*bucket));
+    /// With the incarnation of this datacenter.
+    200 Lookup ViewOf { bucket: BucketId } -> (Option<meridian_replicator::View>, Incarnation) =
+        Ok((crate::tables::views::view_of(kv, *bucket)?, partition::state(kv)?.incarnation));
+    201 Lookup RelianceOf { succession: crate::Succession, own: DatacenterId, now: Timestamp } -> crate::Reliance =
+        deciders::reliance(kv, succession, *own, *now);
+    202 Range LostFiles { limit: usize } -> Vec<(BucketId, ObjectKey, Stamp)> = conflicts::lost_files(kv, *limit);
 
     /// The stamp of the last entry of each log, which together cover everything that the partition has applied.
     40 Lookup LastStamps { own: DatacenterId } -> Vec<Stamp> = Ok(last_stamps(kv, *own));

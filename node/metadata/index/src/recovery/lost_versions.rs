@@ -240,6 +240,7 @@ pub(crate) fn replacement(lost: &ObjectVersion, returned: Option<&ObjectVersion>
         kind,
         origin: OriginCursor::ZERO,
         cursors,
+        decided_in: None,
     }
 }
 

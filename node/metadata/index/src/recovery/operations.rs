@@ -32,4 +32,11 @@ pub enum RecoveryOperation {
         /// The catalog has the conflicts of settings.
         in_catalog: bool,
     },
+    /// Notes that a file which has lost a conflict needs no copy any more. The outcome is `ConflictsReviewed`.
+    EndLostFile {
+        #[serde(serialize_with = "VariantSince::<2>::serialize")]
+        bucket: BucketId,
+        key: ObjectKey,
+        loser: Stamp,
+    },
 }

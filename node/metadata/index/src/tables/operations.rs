@@ -1,7 +1,8 @@
-//! Operations on the rows of users, groups, KMS keys, storage classes, remote stores and datacenters.
+//! Operations on the rows of users, groups, KMS keys, storage classes, remote stores, datacenters and views.
 
+use meridian_replicator::{Motion, View};
 use meridian_types::encoding::VariantSince;
-use meridian_types::{DatacenterId, Stamp};
+use meridian_types::{BucketId, DatacenterId, Stamp};
 use serde::{Deserialize, Serialize};
 
 use crate::{ClassSettings, DatacenterRow, GroupChange, KmsKeyChange, RemoteChange, UserChange};
@@ -43,5 +44,17 @@ pub enum CatalogOperation {
         #[serde(serialize_with = "VariantSince::<2>::serialize")]
         digest: [u8; 16],
         by: DatacenterId,
+    },
+    /// Stores a chosen view, unless a later one is known. The outcome is `Row`.
+    LearnView {
+        #[serde(serialize_with = "VariantSince::<2>::serialize")]
+        bucket: BucketId,
+        view: Box<View>,
+    },
+    /// Votes on the next view of a bucket. The outcome is `Voted`.
+    Vote {
+        #[serde(serialize_with = "VariantSince::<2>::serialize")]
+        bucket: BucketId,
+        motion: Box<Motion>,
     },
 }

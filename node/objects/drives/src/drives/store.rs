@@ -84,6 +84,7 @@ impl Found {
             kind: VersionKind::Object(body),
             origin: meridian_replicator::OriginCursor::ZERO,
             cursors: Default::default(),
+            decided_in: None,
         }
     }
 }

@@ -4,15 +4,16 @@
 //! Invariant: bytes are accepted only in a datacenter that both their own class and the default class of their bucket
 //! allow, and only if their class names no other datacenter than that of the bucket (class-names-datacenters).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use meridian_boxed::boxed;
 use meridian_chunks::{BodyStorage, is_compressed_already};
 use meridian_index::{
-    Attributes, BucketRow, CatalogOperation, ClassList, ClassRow, ClassSettings, Compression, DocumentKind, Outcome,
-    STANDARD_CLASS, SettingChange, is_class_name, query,
+    Attributes, BucketRow, CatalogOperation, ClassList, ClassRow, ClassSettings, Compression, DocumentKind, Joined,
+    Outcome, STANDARD_CLASS, SettingChange, is_class_name, queries, query,
 };
-use meridian_rows::{ObjectError, RefusalCode, meta_error, unexpected};
+use meridian_rows::{ObjectError, RefusalCode, index_error, meta_error, unexpected};
 use meridian_types::{
     BucketName, ClassId, CodeChoice, DatacenterId, FeatureLevel, PartitionId, Planted, ReplicaCode, Scope, Timestamp,
     WriteCode,
@@ -388,14 +389,41 @@ impl Buckets {
             && self.code_in(bucket, class).code.other_datacenters() > 0
     }
 
+    /// The members that get a copy of all bytes of the bucket's class, wherever they are written.
+    ///
+    /// # Errors
+    /// `Unavailable` while this node has no replica of the catalog.
+    pub(super) fn sites_with_copies(&self, bucket: &BucketRow) -> Result<BTreeSet<DatacenterId>, ObjectError> {
+        let (sites, catalog) = (self.rows.sites()?, self.rows.local_view(PartitionId::CATALOG)?);
+        let mut members: BTreeSet<_> = sites.accepted().filter(|id| sites.is_member(*id)).collect();
+        let named = self.with_default_class(bucket, |class| class.settings.datacenters.clone()).unwrap_or_default();
+        if !named.is_empty() {
+            return Ok(&members & &named);
+        }
+        for row in queries::datacenters(&catalog).map_err(index_error)? {
+            members.retain(|id| *id != row.id || row.joined != Joined::WithoutCopies);
+        }
+        let is_everywhere = usize::from(self.code_of(bucket).other_datacenters()) + 1 >= members.len();
+        Ok(if is_everywhere { members } else { BTreeSet::new() })
+    }
+
     fn code_in(&self, bucket: &BucketRow, class: Option<&ClassRow>) -> WriteCode {
         self.node.control.codes().for_write(class, bucket.settings.code)
     }
 
-    /// Like `code_in`, but refuses a class that would leave the bytes of a bucket with a loss budget in one datacenter.
+    /// Like `code_in`, but refuses a class with too few copies for the loss budget or the failover of a bucket.
     /// Writes, transitions and the bucket's default all get their class here.
     fn code_within_budget(&self, bucket: &BucketRow, class: Option<&ClassRow>) -> Result<WriteCode, ObjectError> {
         let code = self.code_in(bucket, class);
+        if let Some(row) = class.filter(|_| bucket.has_failover())
+            && code.other_datacenters() < self.code_of(bucket).other_datacenters()
+        {
+            return Err(refused(format!(
+                "The storage class {} keeps fewer copies than the standbys of the bucket need; choose another class, \
+                 or run `meridian bucket set {} --failover off`",
+                row.name, bucket.name
+            )));
+        }
         let has_budget = || Self::loss_budget(bucket).is_some() && self.rows.others().others_count() > 0;
         match class.filter(|row| code.other_datacenters() == 0 && row.id().is_some() && has_budget()) {
             Some(row) => Err(refused(format!(

@@ -84,6 +84,9 @@ impl Buckets {
             let reason = format!("{home} decides, because it is the home of {name}: use `--home none` first");
             return if home == wanted { Ok(row) } else { Err(refused(reason)) };
         }
+        if wanted == LOCAL && row.has_failover() {
+            return Err(refused(format!("{name} has failover, which needs a decider: use `--failover off` first")));
+        }
         if wanted != LOCAL {
             let Some(to) = self.rows.datacenter_named(wanted).filter(|id| sites.is_member(*id)) else {
                 let members = self.rows.members().into_iter().filter(|(id, _)| sites.is_member(*id));
@@ -143,7 +146,7 @@ impl Buckets {
 /// The worker that gives mandates to the decider and agrees to takeovers, in the partitions that this node leads.
 pub(crate) struct HandOvers {
     buckets: Buckets,
-    /// The buckets with a named decider, and the state of the catalog that they were read in.
+    /// The buckets with a named decider or a home, and the state of the catalog that they were read in.
     named: (Option<u64>, BTreeSet<BucketId>),
     /// The states of the catalog and of a partition's mandates in which nothing was left to do.
     settled: BTreeMap<PartitionId, (u64, u64)>,
@@ -170,7 +173,9 @@ impl HandOvers {
             let row = queries::bucket_by_id(&catalog, bucket).map_err(index_error)?;
             let Some(row) = row.filter(BucketRow::is_active) else { continue };
             let mandate = query::MandateOf { bucket }.run(&view).map_err(index_error)?;
-            due.extend(steps_of(own, row.succession(&sites), row.decider(&sites), mandate.as_ref()));
+            let decider =
+                row.settings.home.filter(|home| sites.is_member(*home)).unwrap_or_else(|| row.decider(&sites));
+            due.extend(steps_of(own, row.succession(&sites), decider, mandate.as_ref()));
         }
         drop((view, catalog));
         let steps =
@@ -186,7 +191,8 @@ fn steps_of(own: DatacenterId, succession: Succession, decider: DatacenterId, ma
         steps.push(TakeoverOperation::Agree { bucket }.into());
     }
     if succession.holder(mandate) == own {
-        let decided = Some(Box::new(Decided { succession: succession.clone(), asker: own }));
+        let decided =
+            Some(Box::new(Decided { succession: succession.clone(), asker: own, reign: Mandate::reign(mandate) }));
         let last_steps = mandate.and_then(|it| it.takeover.as_ref()).into_iter().flat_map(|it| it.last_steps(bucket));
         steps.extend(last_steps.map(|step| Draft { decided: decided.clone(), ..step.into() }));
         steps.extend((decider != own).then(|| HandOver { succession, to: decider }.into()));
@@ -201,13 +207,13 @@ impl Worker for HandOvers {
 
     async fn step(&mut self) -> Result<Next, WorkError> {
         let rows = self.buckets.rows.clone();
-        if rows.others().others_count() == 0 {
+        if rows.others().others_count() == 0 || rows.meta().feature_level() == FeatureLevel::FIRST {
             return Ok(Next::After(HAND_OVER_INTERVAL));
         }
         let state = rows.meta().applied(PartitionId::CATALOG).map_err(meta_error)?;
         if self.named.0 != Some(state) {
             let (catalog, named) = (rows.local_view(PartitionId::CATALOG)?, Having::Document(DocumentKind::Decider));
-            let named = queries::buckets_with(&catalog, &[named]).map_err(index_error)?;
+            let named = queries::buckets_with(&catalog, &[named, Having::Home]).map_err(index_error)?;
             self.named = (Some(state), named.into_iter().map(|row| row.id).collect());
         }
         let led: Vec<_> = rows.meta().partitions().filter(|it| !it.is_catalog() && rows.meta().serving(*it)).collect();

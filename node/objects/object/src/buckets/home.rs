@@ -25,6 +25,7 @@ use meridian_rows::{ObjectError, WriteFreezeReport, refusal, require, unexpected
 use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId, Timestamp};
 use tokio::time::Instant;
 
+use super::takeover::LeftOut;
 use super::write_freezing::{LAGGING_RETRY_DELAY, LOGS_WAIT, WriteFreezeCoordinator};
 use super::{Buckets, CreateBucketOutcome};
 
@@ -143,23 +144,24 @@ impl Buckets {
         let Some(write_freezing) = WriteFreezeCoordinator::start(self, bucket) else {
             return Err(ObjectError::BucketBeingDeleted(name.clone()));
         };
-        self.run_move(write_freezing, name, bucket, home, change).await
+        self.run_move(write_freezing, (name, bucket), home, change, None).await
     }
 
+    /// `left_out` is the old home, if it takes no part.
     pub(super) async fn run_move(
         &self,
         write_freezing: WriteFreezeCoordinator,
-        name: &BucketName,
-        bucket: BucketId,
+        (name, bucket): (&BucketName, BucketId),
         home: Option<DatacenterId>,
         change: BucketOperation,
+        left_out: Option<LeftOut>,
     ) -> Result<Outcome, ObjectError> {
         let (name, buckets) = (name.clone(), self.clone());
         let work = async move {
             let agreed = async {
                 agree(&write_freezing, home).await?;
-                let Some(from) = write_freezing.left_out() else { return Ok(Timestamp::ZERO) };
-                buckets.prepare_takeover(bucket, from).await
+                let Some(left_out) = left_out else { return Ok(Timestamp::ZERO) };
+                buckets.prepare_takeover(bucket, left_out).await
             };
             let seen = match agreed.await {
                 Ok(seen) => seen,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::{join_all, try_join_all};
 use meridian_boxed::boxed;
 use meridian_index::{
-    BucketRange, BucketRow, Capability, Mandate, Outcome, SettingChange, Sites, TakeoverOperation, query,
+    BucketRange, BucketRow, Capability, Mandate, Outcome, SettingChange, Sites, Succession, TakeoverOperation, query,
 };
 use meridian_rows::ObjectError;
 use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId, Timestamp};
@@ -50,7 +50,7 @@ impl Buckets {
         is_dry_run: bool,
     ) -> Result<Succeeded, ObjectError> {
         let (sites, own) = (self.rows.sites()?, self.rows.datacenter());
-        let others: BTreeSet<DatacenterId> = sites.accepted().filter(|id| *id != own).collect();
+        let others = self.other_sites()?;
         let Some(from) = self.rows.datacenter_named(from).filter(|id| others.contains(id) && sites.is_member(own))
         else {
             let reason = format!("{from:?} and {} must be two members: see `meridian dc list`", self.rows.region());
@@ -70,7 +70,7 @@ impl Buckets {
             None => self.list_buckets(BucketRange::default(), usize::MAX, &|_| true).await?,
         };
         let rows: Vec<_> = rows.into_iter().filter(|row| row.kind().supports(Capability::Decider)).collect();
-        let plan = Plan { buckets: self, sites: &sites, others, from, is_forced, is_dry_run };
+        let plan = Plan { buckets: self, sites: &sites, from, is_forced, is_dry_run };
         let mut buckets = Vec::new();
         for rows in rows.chunks(BUCKETS_AT_ONCE) {
             let bucket_by_bucket: Vec<_> = rows.iter().map(|row| plan.succeed_in(row)).collect();
@@ -88,7 +88,67 @@ impl Buckets {
         join_all(datacenters.iter().copied().map(probe)).await.into_iter().flatten().collect()
     }
 
-    fn listed(&self, datacenters: &BTreeSet<DatacenterId>) -> String {
+    /// Takes the mandates of `from` at the word of an operator: in these partitions, or in all if the bucket has a
+    /// view.
+    pub(super) async fn depose(
+        &self,
+        row: &BucketRow,
+        from: DatacenterId,
+        partitions: Vec<PartitionId>,
+    ) -> Result<(), ObjectError> {
+        if self.force_reign(row, from).await? {
+            return Ok(());
+        }
+        // The late writes of a cloud drive may have reached its remote, so they are merged like any others.
+        let (is_cache, mut awaited) = (row.kind().traits().is_cache, self.other_sites()?);
+        awaited.retain(|id| !is_cache || *id != from);
+        let deposed = (!is_cache).then_some(from).into_iter().collect();
+        self.begin(partitions, TakeoverOperation::Begin { bucket: row.id, reign: None, deposed, awaited }).await
+    }
+
+    pub(super) fn other_sites(&self) -> Result<BTreeSet<DatacenterId>, ObjectError> {
+        Ok(self.rows.sites()?.accepted().filter(|id| *id != self.rows.datacenter()).collect())
+    }
+
+    pub(super) async fn begin(
+        &self,
+        partitions: Vec<PartitionId>,
+        begin: TakeoverOperation,
+    ) -> Result<(), ObjectError> {
+        let begin = &begin;
+        let begin_in = |partition| async move {
+            match self.rows.propose(partition, begin.clone(), Timestamp::ZERO).await.outcome? {
+                Outcome::HandedOver => Ok(()),
+                refused => Err(ObjectError::unavailable(format!("partition {partition} is not ready ({refused:?})"))),
+            }
+        };
+        try_join_all(partitions.into_iter().map(begin_in)).await.map(drop)
+    }
+
+    async fn mandates(&self, bucket: BucketId) -> Result<Vec<(PartitionId, Option<Mandate>)>, ObjectError> {
+        let rows = &self.rows;
+        let read = |it| async move { rows.query(it, query::MandateOf { bucket }).await.map(|mandate| (it, mandate)) };
+        try_join_all(rows.meta().partitions().filter(|partition| !partition.is_catalog()).map(read)).await
+    }
+
+    pub(super) async fn await_agreement(&self, row: &BucketRow) -> Result<(), ObjectError> {
+        let (deadline, succession) = (Instant::now() + AGREEMENT_WAIT, row.succession(&*self.rows.sites()?));
+        loop {
+            let missing = missing(&succession, &self.mandates(row.id).await?);
+            if missing.is_empty() {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                let names = self.listed(&missing);
+                return Err(ObjectError::unavailable(format!(
+                    "the takeover has begun, and ends when {names} has agreed: see `meridian replication status`"
+                )));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    pub(super) fn listed(&self, datacenters: &BTreeSet<DatacenterId>) -> String {
         datacenters.iter().map(|id| self.rows.name_of(*id)).collect::<Vec<_>>().join(" and ")
     }
 }
@@ -96,8 +156,6 @@ impl Buckets {
 struct Plan<'p> {
     buckets: &'p Buckets,
     sites: &'p Sites,
-    /// All datacenters but this one.
-    others: BTreeSet<DatacenterId>,
     from: DatacenterId,
     is_forced: bool,
     is_dry_run: bool,
@@ -108,7 +166,8 @@ impl Plan<'_> {
     async fn succeed_in(&self, row: &BucketRow) -> Option<SucceededIn> {
         let is_affected = match row.settings.home {
             None => self.take_mandates(row).await,
-            Some(home) if home != self.from || self.is_dry_run => Ok(home == self.from),
+            Some(home) if home != self.from => self.take_mandates(row).await,
+            Some(_) if self.is_dry_run => Ok(true),
             Some(_) => self.buckets.take_over_home(&row.name).await.map(|_| true),
         };
         let (name, is_home) = (row.name.clone(), row.settings.home.is_some());
@@ -125,60 +184,36 @@ impl Plan<'_> {
             }
             return Ok(decider == from);
         }
-        let (succession, mandates) = (row.succession(self.sites), self.mandates(row.id).await?);
+        let (succession, mandates) = (row.succession(self.sites), self.buckets.mandates(row.id).await?);
         let is_due = |mandate: Option<&Mandate>| {
-            let is_taken = mandate.and_then(|it| it.takeover.as_ref()).is_some_and(|it| it.excludes(from));
-            succession.holder(mandate) == from || (decider == from && !is_taken)
+            let takeover = mandate.and_then(|it| it.takeover.as_ref());
+            // A home needs no mandate before its first takeover.
+            (row.settings.home.is_none() || takeover.is_some())
+                && (succession.holder(mandate) == from
+                    || takeover.is_some_and(|it| it.missing(&succession.forgotten).any(|missing| missing == from))
+                    || (decider == from && takeover.is_none_or(|it| !it.excludes(from))))
         };
         let due: Vec<_> = mandates.iter().filter(|(_, mandate)| is_due(mandate.as_ref())).map(|it| it.0).collect();
-        let is_affected = decider == from || !due.is_empty() || !self.missing(row, &mandates).is_empty();
+        let (view, _) = rows.query(PartitionId::CATALOG, query::ViewOf { bucket: row.id }).await?;
+        // Another standby would drop it from the view.
+        let is_awaited =
+            view.is_some_and(|view| view.in_step.iter().all(|it| *it == from) && view.awaited().any(|it| it == from));
+        let is_deposed = !due.is_empty() || is_awaited;
+        let is_affected = decider == from || is_deposed || !missing(&succession, &mandates).is_empty();
         if is_affected && !self.is_dry_run {
-            try_join_all(due.into_iter().map(|partition| self.begin(row, partition))).await?;
+            if is_deposed {
+                self.buckets.depose(row, from, due).await?;
+            }
             if decider == from {
                 self.buckets.change_bucket(&row.name, SettingChange::decider(rows.datacenter())).await?;
             }
-            self.await_agreement(row).await?;
+            self.buckets.await_agreement(row).await?;
         }
         Ok(is_affected)
     }
+}
 
-    async fn mandates(&self, bucket: BucketId) -> Result<Vec<(PartitionId, Option<Mandate>)>, ObjectError> {
-        let rows = &self.buckets.rows;
-        let read = |it| async move { rows.query(it, query::MandateOf { bucket }).await.map(|mandate| (it, mandate)) };
-        try_join_all(rows.meta().partitions().filter(|partition| !partition.is_catalog()).map(read)).await
-    }
-
-    async fn begin(&self, row: &BucketRow, partition: PartitionId) -> Result<(), ObjectError> {
-        // The late writes of a cloud drive may have reached its remote, so they are merged like any others.
-        let deposed = (!row.kind().traits().is_cache).then_some(self.from);
-        let awaited = self.others.iter().copied().filter(|id| deposed.is_some() || *id != self.from).collect();
-        let operation = TakeoverOperation::Begin { bucket: row.id, deposed, awaited };
-        match self.buckets.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
-            Outcome::HandedOver => Ok(()),
-            refused => Err(ObjectError::unavailable(format!("partition {partition} is not ready ({refused:?})"))),
-        }
-    }
-
-    fn missing(&self, row: &BucketRow, mandates: &[(PartitionId, Option<Mandate>)]) -> BTreeSet<DatacenterId> {
-        let forgotten = row.succession(self.sites).forgotten;
-        let takeovers = mandates.iter().filter_map(|(_, mandate)| mandate.as_ref()?.takeover.as_ref());
-        takeovers.flat_map(|takeover| takeover.missing(&forgotten)).collect()
-    }
-
-    async fn await_agreement(&self, row: &BucketRow) -> Result<(), ObjectError> {
-        let deadline = Instant::now() + AGREEMENT_WAIT;
-        loop {
-            let missing = self.missing(row, &self.mandates(row.id).await?);
-            if missing.is_empty() {
-                return Ok(());
-            }
-            if Instant::now() >= deadline {
-                let names = self.buckets.listed(&missing);
-                return Err(ObjectError::unavailable(format!(
-                    "the takeover has begun, and ends when {names} has agreed: see `meridian replication status`"
-                )));
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    }
+fn missing(succession: &Succession, mandates: &[(PartitionId, Option<Mandate>)]) -> BTreeSet<DatacenterId> {
+    let takeovers = mandates.iter().filter_map(|(_, mandate)| mandate.as_ref()?.takeover.as_ref());
+    takeovers.flat_map(|takeover| takeover.missing(&succession.forgotten)).collect()
 }

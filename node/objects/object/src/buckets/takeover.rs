@@ -2,11 +2,14 @@
 //!
 //! A takeover is an ordinary move that leaves the old home out. That datacenter may go on accepting writes until it
 //! learns of the change. Its partitions then adopt the new home (old-home-steps-down), and the new home records these
-//! writes as conflicts (late-writes-are-listed).
+//! writes as conflicts (late-writes-are-listed). It is also deposed like any decider, so its conditional ones are
+//! reverted.
 //!
 //! Invariants: all other members take part, so two of them can't take over from each other unnoticed. A bucket that the
 //! old home may have deleted or moved is not taken over.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -14,11 +17,11 @@ use meridian_boxed::boxed;
 use meridian_env::Backoff;
 use meridian_index::query::{self, Query};
 use meridian_index::{
-    BucketHome, BucketOperation, Having, RecoveryOperation, SettingChange, WriteFreezeAttempt, queries,
+    BucketHome, BucketOperation, BucketRow, Having, RecoveryOperation, SettingChange, WriteFreezeAttempt, queries,
 };
 use meridian_replicator::{CursorVector, OriginCursor};
 use meridian_rows::{ObjectError, index_error, meta_error};
-use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId, Planted, RequestId, Timestamp};
+use meridian_types::{BucketId, BucketName, DatacenterId, FeatureLevel, PartitionId, Planted, RequestId, Timestamp};
 use meridian_workers::{Next, WorkError, Worker};
 
 use super::Buckets;
@@ -28,6 +31,13 @@ use super::write_freezing::WriteFreezeCoordinator;
 pub(super) const PROBE_WAIT: Duration = Duration::from_secs(3);
 /// How often a node compares the homes in its partitions with those in the catalog.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+
+/// An old home that takes no part in a move.
+pub(super) struct LeftOut {
+    home: DatacenterId,
+    /// The bucket, if the home may still hold its mandates.
+    to_depose: Option<Arc<BucketRow>>,
+}
 
 impl Buckets {
     /// Makes this datacenter the home of a bucket, even if the old home is unreachable. Returns the old home if it was
@@ -52,8 +62,28 @@ impl Buckets {
             return if is_left_out { Err(ObjectError::unavailable(doubt)) } else { Ok(None) };
         }
         let change = BucketOperation::Change { bucket: row.id, change: SettingChange::Home(Some(own)) };
-        self.run_move(attempt, name, row.id, Some(own), change).await?;
+        let has_mandates = is_left_out && self.rows.meta().feature_level() > FeatureLevel::FIRST;
+        let left_out = is_left_out.then(|| LeftOut { home: old, to_depose: has_mandates.then(|| Arc::clone(&row)) });
+        self.run_move(attempt, (name, row.id), Some(own), change, left_out).await?;
+        if has_mandates {
+            self.await_agreement(&row).await?;
+        }
         Ok(is_left_out.then_some(old))
+    }
+
+    /// Moves the home here from one of the `silent` datacenters, which a failover has deposed.
+    pub(super) async fn inherit_home(
+        &self,
+        row: &BucketRow,
+        home: DatacenterId,
+        silent: BTreeSet<DatacenterId>,
+    ) -> Result<(), ObjectError> {
+        let (own, busy) = (Some(self.rows.datacenter()), || ObjectError::BucketBeingDeleted(row.name.clone()));
+        let mut attempt = WriteFreezeCoordinator::start(self, row.id).ok_or_else(busy)?;
+        attempt.leave_out(silent);
+        let change = BucketOperation::Change { bucket: row.id, change: SettingChange::Home(own) };
+        let left_out = LeftOut { home, to_depose: None };
+        self.run_move(attempt, (&row.name, row.id), own, change, Some(left_out)).await.map(drop)
     }
 
     /// Call this while the bucket is frozen. Returns the time of the newest home that a partition knows. It may be
@@ -61,7 +91,7 @@ impl Buckets {
     pub(super) async fn prepare_takeover(
         &self,
         bucket: BucketId,
-        from: DatacenterId,
+        LeftOut { home: from, to_depose }: LeftOut,
     ) -> Result<Timestamp, ObjectError> {
         let partitions = || self.rows.meta().partitions().filter(|partition| !partition.is_catalog());
         let rows = try_join_all(partitions().map(|it| self.rows.query(it, query::WriteFreeze { bucket }))).await?;
@@ -71,6 +101,9 @@ impl Buckets {
                 "{old} was deleting the bucket or moving its home, and may have finished: wait until it returns, or \
                  give it up with `meridian dc forget {old}`"
             )));
+        }
+        if let Some(row) = to_depose {
+            self.depose(&row, from, partitions().collect()).await?;
         }
         let mark = |partition| async move {
             self.rows

@@ -15,6 +15,7 @@
 //! commit. Only the coordinator's catalog can confirm this, so the freeze stays while that catalog is unreachable. The
 //! entry that lifts a partition's freeze also records the bucket's current home, which is read from the catalog.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -119,8 +120,8 @@ pub(super) struct WriteFreezeCoordinator {
     buckets: Buckets,
     bucket: BucketId,
     attempt: WriteFreezeAttempt,
-    /// The unreachable home that a takeover leaves out.
-    without: Option<DatacenterId>,
+    /// The unreachable datacenters that a takeover leaves out.
+    without: BTreeSet<DatacenterId>,
 }
 
 impl Drop for WriteFreezeCoordinator {
@@ -139,23 +140,24 @@ impl WriteFreezeCoordinator {
             return None;
         }
         under_way.insert(bucket, attempt);
-        Some(Self { buckets: buckets.clone(), bucket, attempt, without: None })
+        Some(Self { buckets: buckets.clone(), bucket, attempt, without: BTreeSet::new() })
     }
 
     /// Leaves `old_home` out of this attempt, unless all members complete a step without effect within `wait`.
     /// Returns whether it is left out. Call it before `hold`.
     pub(super) async fn leave_out_if_silent(&mut self, old_home: DatacenterId, wait: Duration) -> bool {
         let probe = tokio::time::timeout(wait, self.step_elsewhere(WriteFreezeStep::Lift)).await;
-        self.without = (!matches!(probe, Ok(Ok(_)))).then_some(old_home);
-        self.without.is_some()
+        self.without.extend((!matches!(probe, Ok(Ok(_)))).then_some(old_home));
+        !self.without.is_empty()
     }
 
-    pub(super) fn left_out(&self) -> Option<DatacenterId> {
-        self.without
+    /// Call it before `hold`.
+    pub(super) fn leave_out(&mut self, silent: BTreeSet<DatacenterId>) {
+        self.without = silent;
     }
 
     async fn step_elsewhere(&self, step: WriteFreezeStep) -> Result<Vec<WriteFreezeReport>, ObjectError> {
-        let others = self.buckets.rows.others().write_freeze(self.bucket, self.attempt, step, self.without);
+        let others = self.buckets.rows.others().write_freeze(self.bucket, self.attempt, step, &self.without);
         let slow = "the other datacenters took too long to freeze the bucket";
         within(WRITE_FREEZE_WAIT, slow, others).await?.map_err(|error| ObjectError::unavailable(error.to_string()))
     }

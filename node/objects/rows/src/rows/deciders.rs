@@ -122,17 +122,21 @@ impl Rows {
         }
     }
 
-    /// If the request is conditional, makes its proposals to this bucket depend on the mandate.
+    /// Makes the proposals of the request to this bucket depend on the mandate, if the request is conditional, or if
+    /// another datacenter may replace the bucket's home.
     ///
     /// # Errors
     /// Those of `sites`.
     pub fn require_mandate(&self, bucket: &BucketRow) -> Result<(), ObjectError> {
-        let Some(asker) = self.trace.asker().filter(|_| self.meta().feature_level() > FeatureLevel::FIRST) else {
+        let is_for_all = bucket.settings.home.is_some() && bucket.has_failover();
+        let asker = self.trace.asker().or(is_for_all.then(|| self.datacenter()));
+        let Some(asker) = asker.filter(|_| self.meta().feature_level() > FeatureLevel::FIRST) else {
             return Ok(());
         };
         if let Some(decider) = self.decider_of(bucket)? {
-            let decided = Decided { succession: bucket.succession(&*self.sites()?), asker };
-            self.trace.note_mandate(MandateNeed { name: bucket.name.clone(), decided, decider });
+            let decided = Decided { succession: bucket.succession(&*self.sites()?), asker, reign: 0 };
+            let (name, may_have_view) = (bucket.name.clone(), bucket.may_have_view());
+            self.trace.note_mandate(MandateNeed { name, decided, decider, may_have_view, is_for_all });
         }
         Ok(())
     }

@@ -1,12 +1,9 @@
 //! `x-meridian-if-file`: a write that changes only the file with this id (docs/design/files.md).
 
-use meridian_index::{Condition, ObjectOperation, Operation, UploadOperation, Wanted, query};
+use meridian_index::{Condition, FILE_ID_METADATA, ObjectOperation, Operation, UploadOperation, Wanted, query};
 
 use super::Rows;
 use crate::ObjectError;
-
-/// The user metadata in which mounts keep the id of a file. A dot and more may follow the id.
-const ID_METADATA: &str = "meridian-file";
 
 impl Rows {
     /// Returns false if `operation` would change a file with another id. Otherwise it makes the operation depend on the
@@ -27,7 +24,7 @@ impl Rows {
             return Ok(true);
         };
         let metadata = body.attributes_now().user_metadata;
-        if metadata.iter().any(|(name, value)| name == ID_METADATA && value.split('.').next() != Some(id)) {
+        if metadata.iter().any(|(name, value)| name == FILE_ID_METADATA && value.split('.').next() != Some(id)) {
             return Ok(false);
         }
         let condition = condition.map(|it| if let Condition::Inherited { own, .. } = it { &mut **own } else { it });

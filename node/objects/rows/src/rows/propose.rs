@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 use super::Rows;
 use super::small_bodies::PendingBody;
+use super::standbys::Awaited;
 use crate::error::{ObjectError, meta_error};
 use crate::refusals::RefusalCode;
 use crate::request_trace::MandateNeed;
@@ -123,36 +124,73 @@ impl Rows {
         let span = self.trace.parent().child("commit");
         span.set_number("meridian.partition", partition.0.into());
         draft.trace = span.trace_context();
-        let need = draft.operation.conditional_bucket().and_then(|bucket| self.trace.mandate_for(bucket));
+        let need = draft.operation.conditional_bucket(true).and_then(|bucket| self.trace.mandate_for(bucket));
+        let need = need.filter(|need| need.is_for_all || draft.operation.conditional_bucket(false).is_some());
         draft.decided = need.as_ref().map(|need| Box::new(need.decided.clone()));
-        let proposed = self.attempt_until(deadline, partition, (draft, seen), body, need.as_ref()).await;
-        if let Some(need) = need.filter(|need| need.decider != self.node.datacenter) {
+        let (ended_rename, mut reign) = (self.rename_ended_by(&draft.operation), None);
+        let proposed = self.attempt_until(deadline, partition, (draft, seen), body, (need.as_ref(), &mut reign)).await;
+        if let Some(need) = need.clone().filter(|need| need.decider != self.node.datacenter) {
             self.return_mandate(partition, need);
         }
-        proposed
+        if let Some(need) = ended_rename {
+            // The rename has succeeded in any case.
+            let _ = self.await_standbys(&need, Awaited::Earlier, deadline).await;
+        }
+        match need.zip(reign).filter(|_| proposed.outcome.is_ok()) {
+            Some((need, reign)) => {
+                match self.await_standbys(&need, Awaited::Row { reign }, deadline + PROPOSE_WAIT).await {
+                    Ok(_) => proposed,
+                    Err(error) => Proposed { outcome: Err(error), certain: false },
+                }
+            }
+            None => proposed,
+        }
     }
 
-    /// Makes the attempts of one proposal.
+    /// The need of the request, if the operation removes the old name of its rename in a bucket with a view.
+    fn rename_ended_by(&self, operation: &Operation) -> Option<MandateNeed> {
+        use RenameOperation::{EndMove, RemoveCopiedName};
+        let Operation::Rename(EndMove { bucket, .. } | RemoveCopiedName { bucket, .. }) = operation else {
+            return None;
+        };
+        self.trace.mandate_for(*bucket).filter(|need| need.may_have_view)
+    }
+
+    /// Makes the attempts of one proposal. Sets `awaited` to the reign whose standbys must confirm the outcome.
     async fn attempt_until(
         &self,
         deadline: Instant,
         partition: PartitionId,
         (mut draft, mut seen): (Draft, Timestamp),
         body: Option<&mut PendingBody>,
-        need: Option<&MandateNeed>,
+        (need, awaited): (Option<&MandateNeed>, &mut Option<u64>),
     ) -> Proposed {
         let request = entropy::request_id();
         let mut has_fetched = false;
         let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
         let (mut certain, mut first_above) = (true, seen);
         seen = seen.max(self.node.clock.vouched());
+        let mut is_view_due = need.is_some_and(|need| need.may_have_view);
         if let Some(body) = body {
+            // The standbys get the bytes before the row exists.
+            let request = Some(request).filter(|_| !is_view_due);
             match self.send_or_append(body, (partition, request), (&mut draft, &mut seen), deadline).await {
                 Break(proposed) => return proposed,
                 Continue(in_doubt) => (certain, first_above) = (in_doubt.is_none(), in_doubt.unwrap_or(seen)),
             }
         }
         loop {
+            if let Some((need, decided)) = need.zip(draft.decided.as_mut()).filter(|_| std::mem::take(&mut is_view_due))
+            {
+                match self.await_standbys(need, Awaited::Earlier, deadline).await {
+                    // The outcome of an earlier attempt, under another reign, may be remembered.
+                    Ok((reign, _)) if reign != decided.reign && !certain => {
+                        return Proposed { outcome: Err(meta_error(MetaError::Unknown { partition })), certain };
+                    }
+                    Ok((reign, has_standbys)) => (decided.reign, *awaited) = (reign, has_standbys.then_some(reign)),
+                    Err(error) => return Proposed { outcome: Err(error), certain },
+                }
+            }
             // An attempt that was applied has a stamp above `first_above`. The partition refuses the retry if it may
             // have forgotten such an attempt, because two rows would then have the same chunks.
             draft.retry_above = (!certain && first_above > Timestamp::ZERO).then_some(first_above);
@@ -164,9 +202,10 @@ impl Rows {
                     }
                     let need = need.expect("only a proposal that needs a mandate is refused for it");
                     match self.fetch_mandate(partition, need, deadline - RETRY_DELAY_MAX).await {
-                        Ok(()) => continue,
+                        Ok(()) => is_view_due = true,
                         Err(error) => return Proposed { outcome: Err(error), certain },
                     }
+                    continue;
                 }
                 Ok(Ok(outcome)) => {
                     self.note_outcome(partition, &outcome).await;

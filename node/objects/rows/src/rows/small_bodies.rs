@@ -57,16 +57,19 @@ impl Rows {
     }
 
     /// Makes the attempt with the body. If another has to follow, gives `draft` its chunk and raises `seen`. The result
-    /// is then a time below the stamp of the first attempt, if that may have been applied.
+    /// is then a time below the stamp of the first attempt, if that may have been applied. Without a request id, it
+    /// only appends the body.
     pub(super) async fn send_or_append(
         &self,
         body: &mut PendingBody,
-        (partition, request): (PartitionId, RequestId),
+        (partition, request): (PartitionId, Option<RequestId>),
         (draft, seen): (&mut Draft, &mut Timestamp),
         deadline: Instant,
     ) -> ControlFlow<Proposed, Option<Timestamp>> {
         let mut in_doubt = None;
-        if let Ok(now) = self.node.clock.next() {
+        if let Some(request) = request
+            && let Ok(now) = self.node.clock.next()
+        {
             let EncodedChunk { data, plain_length, is_compressed } = body.held.chunk.clone();
             let WriteCode { code, is_default } = body.held.code;
             let is_named = !is_default && self.node.meta.feature_level() > FeatureLevel::FIRST;

@@ -1,4 +1,4 @@
-// The settings of a bucket that only administrators have: its owner, quota, class, home, decider and loss budget.
+// The settings of a bucket that only administrators have: owner, quota, class, home, decider, failover and loss budget.
 
 import { type Schema, admin } from "../../api/admin";
 import { counted, date, exactSize, parseSize, size, span } from "../../format";
@@ -137,6 +137,18 @@ export const Placement = ({ bucket }: { bucket: string }) => (
             await admin.put("buckets/{bucket}/conditions", { bucket }, { conditions });
           }
         };
+        const failover = (
+          <>
+            <Checkbox
+              label="Another datacenter takes over by itself. Conditional writes, and those of a home, wait for it"
+              name="failover"
+              isOn={!!info.standbys}
+            />
+            {set("--failover on")}
+          </>
+        );
+        const setFailover: Send = (values) =>
+          admin.put("buckets/{bucket}/failover", { bucket }, { failover: !!values.failover });
         const loss = (
           <>
             <Field
@@ -194,6 +206,15 @@ export const Placement = ({ bucket }: { bucket: string }) => (
             </Setting>
             <Setting title="Conditional writes" action={change("Conditional writes", decider, moveDecider)}>
               {info.decider ? `decided in ${info.decider}` : "decided in each datacenter, so two writers can both win"}
+            </Setting>
+            <Setting title="Failover" action={change("Failover", failover, setFailover)}>
+              {!info.standbys ? (
+                "by an operator"
+              ) : info.standbys.length ? (
+                `to ${info.standbys.join(" or ")}`
+              ) : (
+                <Badge is="warn">on, but without a standby</Badge>
+              )}
             </Setting>
             <Setting title="Loss budget" action={change("Loss budget", loss, setLoss)}>
               {budget ? `at most the last ${span(budget.max_loss_ms)} of writes` : "none"}

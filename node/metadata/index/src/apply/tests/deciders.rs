@@ -17,7 +17,7 @@ pub(super) fn succession(forgotten: &[u8]) -> Succession {
 }
 
 fn creation(name: &str, forgotten: &[u8]) -> Draft {
-    let decided = Decided { succession: succession(forgotten), asker: dc(1) };
+    let decided = Decided { succession: succession(forgotten), asker: dc(1), reign: 0 };
     Draft { decided: Some(Box::new(decided)), ..put_if(name, 1, Condition::Absent).into() }
 }
 

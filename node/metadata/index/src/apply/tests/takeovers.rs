@@ -19,7 +19,7 @@ use crate::{
 const MODES: [VersionMode; 3] = [VersionMode::Null, VersionMode::Suspended, VersionMode::Versioned];
 
 fn decided(operation: impl Into<Operation>) -> Draft {
-    let decided = Decided { succession: succession(&[]), asker: dc(1) };
+    let decided = Decided { succession: succession(&[]), asker: dc(1), reign: 0 };
     Draft { decided: Some(Box::new(decided)), ..operation.into().into() }
 }
 
@@ -50,7 +50,7 @@ fn wait(group: &mut Group, ms: u64) {
 
 fn begin(heir: &mut Group, deposed: u8, all: &[u8]) {
     let awaited = all.iter().copied().map(dc).filter(|id| *id != heir.machine.datacenter).collect();
-    heir.propose(TakeoverOperation::Begin { bucket: BUCKET, deposed: Some(dc(deposed)), awaited });
+    heir.propose(TakeoverOperation::Begin { bucket: BUCKET, reign: None, deposed: [dc(deposed)].into(), awaited });
 }
 
 fn agree(group: &mut Group) {
@@ -181,10 +181,11 @@ fn a_deposed_datacenter_decides_again_only_after_its_late_writes_are_reverted() 
 #[test]
 fn golden_bytes() {
     let (deposed, awaited) = ([dc(1)].into(), [dc(1), dc(3)].into());
-    let takeover = Takeover { began: stamp(300, 2), at: origin_at(9), deposed, awaited, passed: seen(&[(1, 7)]) };
+    let takeover =
+        Takeover { reign: 4, began: stamp(300, 2), at: origin_at(9), deposed, awaited, passed: seen(&[(1, 7)]) };
     let row = Mandate { given: stamp(300, 2), to: dc(2), needs: seen(&[]), takeover: Some(Box::new(takeover)) };
     let record = row.to_record();
-    assert_eq!(hex::encode(&record[..record.len() - 4]), "d501ac0202020001ac02020009010102010301010007");
+    assert_eq!(hex::encode(&record[..record.len() - 4]), "d501ac020202000104ac02020009010102010301010007");
     assert_eq!(Mandate::from_record(&record).unwrap(), row);
 }
 

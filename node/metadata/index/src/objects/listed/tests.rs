@@ -82,7 +82,15 @@ fn version() -> impl Strategy<Value = ObjectVersion> {
     (any::<u32>(), any::<bool>(), proptest::option::of(original), kind).prop_map(|(raw, is_null, original, kind)| {
         let stamp = stamp(u64::from(raw), 2);
         let version = if is_null { VersionId::Null } else { VersionId::Stamp(stamp) };
-        ObjectVersion { stamp, version, original, kind, origin: origin_at(3), cursors: seen(&[(1, 2)]) }
+        ObjectVersion {
+            stamp,
+            version,
+            original,
+            kind,
+            origin: origin_at(3),
+            cursors: seen(&[(1, 2)]),
+            decided_in: None,
+        }
     })
 }
 

@@ -45,7 +45,15 @@ fn full_object() -> ObjectVersion {
     let stamp = stamp(1 << 60, 254);
     let version = VersionId::Stamp(stamp);
     let kind = VersionKind::Object(body);
-    ObjectVersion { stamp, version, original: None, kind, origin: origin_at(3), cursors: seen(&[(1, 2)]) }
+    ObjectVersion {
+        stamp,
+        version,
+        original: None,
+        kind,
+        origin: origin_at(3),
+        cursors: seen(&[(1, 2)]),
+        decided_in: None,
+    }
 }
 
 fn imported_marker() -> ObjectVersion {

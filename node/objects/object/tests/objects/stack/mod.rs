@@ -289,7 +289,7 @@ impl OtherDatacenters for Elsewhere {
         bucket: BucketId,
         _: WriteFreezeAttempt,
         step: WriteFreezeStep,
-        _: Option<meridian_types::DatacenterId>,
+        _: &std::collections::BTreeSet<meridian_types::DatacenterId>,
     ) -> Result<Vec<WriteFreezeReport>, ForeignError> {
         self.write_freezes.lock().push((bucket, step == WriteFreezeStep::Raise));
         self.reachable()?;
