@@ -179,10 +179,30 @@ def test_sqlite_in_rollback_mode(disk, elsewhere):
     there.close()
 
 
-def test_sqlite_is_written_through_two_mounts(cluster, bucket, disk, tmp_path):
-    with Mount(cluster, bucket, tmp_path / "second", "--datacenter", "dc-a") as second:
+def test_a_lock_holds_in_another_datacenter(cluster, bucket, disk, tmp_path):
+    """Each holder reads what the one before has written."""
+    (disk / "counter").write_bytes(b"0000")
+    cluster.settle()
+
+    def count(directory):
+        for _ in range(10):
+            with open(directory / "counter", "r+b", buffering=0) as file:
+                fcntl.lockf(file, fcntl.LOCK_EX)
+                os.pwrite(file.fileno(), b"%04d" % (int(os.pread(file.fileno(), 4, 0)) + 1), 0)
+
+    with Mount(cluster, bucket, tmp_path / "far", "--datacenter", "dc-b") as far, ThreadPoolExecutor(2) as pool:
+        list(pool.map(count, [disk, far]))
+        with open(far / "counter", "rb") as file:
+            fcntl.lockf(file, fcntl.LOCK_SH)
+            assert file.read() == b"0020"
+
+
+@pytest.mark.parametrize("datacenter", ["dc-a", "dc-b"])
+def test_sqlite_is_written_through_two_mounts(cluster, bucket, disk, tmp_path, datacenter):
+    with Mount(cluster, bucket, tmp_path / "second", "--datacenter", datacenter) as second:
         one = sqlite3.connect(disk / "store.db")
         one.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, text TEXT)")
+        cluster.settle()
         other = sqlite3.connect(second / "store.db")
         try:
             for round_ in range(10):

@@ -18,6 +18,7 @@
 //! ```
 
 pub(crate) mod edits;
+mod sites;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -31,6 +32,8 @@ use meridian_env::{Backoff, Clock};
 use meridian_s3_client::Signer;
 use meridian_s3_client::xml::{self, Element, escaped};
 use meridian_sigv4::{Credentials, PayloadClaim, PayloadHash};
+use meridian_types::CausalToken;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::edits::{EDIT_HEADER, Edit};
@@ -79,6 +82,8 @@ pub struct Client {
     retry_for: Duration,
     /// How far the store's clock is ahead of the local clock, according to the store's last response.
     ahead_ms: Arc<AtomicI64>,
+    /// Covers the writes of all clones. `None` if conditions hold across datacenters.
+    written: Option<Arc<Mutex<CausalToken>>>,
 }
 
 /// The properties of an object that a HEAD or a listing returns.
@@ -124,6 +129,7 @@ impl Client {
             clock,
             retry_for,
             ahead_ms: Arc::default(),
+            written: Some(Arc::default()),
         }
     }
 
@@ -568,7 +574,10 @@ impl Client {
         loop {
             let reason = match self.attempt(&method, path, headers, &hash, body.clone()).await {
                 Ok(response) => match self.noted(&response) {
-                    None => return (Ok(response), is_repeated),
+                    None => {
+                        self.note_written(&method, response.headers());
+                        return (Ok(response), is_repeated);
+                    }
                     Some(reason) => reason,
                 },
                 Err(reason) => reason,
@@ -605,7 +614,7 @@ impl Client {
         for (name, value) in headers {
             request = request.header(*name, value.as_bytes()); // metadata may be non-ASCII
         }
-        if !method.is_safe() {
+        if !method.is_safe() && self.written.is_some() {
             request = request.header(LOCAL_CONDITIONS.0, LOCAL_CONDITIONS.1);
         }
         if matches!(*method, Method::PUT | Method::POST) {

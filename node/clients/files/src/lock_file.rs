@@ -1,8 +1,9 @@
-//! File locks between the mounts of a datacenter. The locks of each file are stored in one small object, which is
-//! changed with conditional writes.
+//! File locks between mounts. The locks of each file are stored in one small object, which is changed with conditional
+//! writes.
 //!
-//! Conditional writes are linearizable within a datacenter, so a lock is exclusive there. Mounts in other datacenters
-//! see the lock only after it has been replicated, so the lock does not exclude those mounts (docs/consistency.md).
+//! The bucket's decider orders the changes of programs' locks, so these hold across datacenters. The object also names
+//! the writes of earlier holders, and the next one waits for them. The claims on new names are decided in the mount's
+//! datacenter, so that files can be created in a cut.
 //!
 //! Invariants: a lock is reported as acquired only after it was written to the store; a lock expires after `LEASE_MS`,
 //! and this mount renews its locks three times within that period; for each file, this mount makes only one change to
@@ -35,6 +36,8 @@ const RENEWALS_MAX: usize = 32;
 const TURNS: usize = 64;
 /// Two mounts may differ by so much in their idea of the store's time.
 const CLOCK_ERROR_MS: u64 = 2_000;
+/// The end of the name that a claim locks. No file has such a key.
+const CLAIM_SUFFIX: &str = "\0new";
 
 /// When the locks of this mount in one file expire, by the store's clock. It is 0 if they were lost, and the greatest
 /// number if they were released in time.
@@ -215,7 +218,8 @@ impl Locks {
         change: impl Fn(&mut LockTable, u64) -> Result<(), FileError>,
     ) -> Result<(), FileError> {
         let _turn = self.turn(key).await;
-        let (client, name) = (&self.0.client, lock_key(key));
+        let (is_claim, name) = (key.ends_with(CLAIM_SUFFIX), lock_key(key));
+        let client = if is_claim { self.0.client.clone() } else { self.0.client.across_sites() };
         for attempt in 0..ATTEMPTS_MAX {
             let (mut table, etag) = self.read(key).await?;
             // An attempt that seems to have failed may have released the locks.
@@ -230,6 +234,10 @@ impl Locks {
             let written = if table == before || (table.is_empty() && etag.is_none()) {
                 Ok(String::new())
             } else {
+                if !is_claim {
+                    table.after =
+                        self.0.client.pass_on((&self.0.bucket, &name), &table.after, table.has(&self.0.mount)).await?;
+                }
                 let body = serde_json::to_vec(&table).map_err(|error| FileError::Failed(error.to_string()))?;
                 client.put((&self.0.bucket, &name), &[], Bytes::from(body), Some(condition)).await
             };
@@ -282,9 +290,8 @@ impl Locks {
     }
 }
 
-/// What a claim locks. No file has such a key.
 fn claim_name(key: &str) -> String {
-    format!("{key}\0new")
+    format!("{key}{CLAIM_SUFFIX}")
 }
 
 /// The key of the object that stores the locks of a file. The file's key may already have the maximum length, with no

@@ -1,4 +1,4 @@
-//! The POSIX byte-range locks of one file. The locks apply across all mounts of a datacenter. This module performs no
+//! The POSIX byte-range locks of one file. The locks apply across all mounts. This module performs no
 //! I/O.
 //!
 //! Each lock expires unless its mount renews it, so the locks of a failed machine expire after `LEASE_MS`. Times come
@@ -47,6 +47,9 @@ pub struct HeldLock {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockTable {
     held: Vec<HeldLock>,
+    /// A causal token for the writes of all mounts that have changed this table.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub after: String,
 }
 
 impl LockRange {

@@ -172,7 +172,7 @@ async fn a_lease_is_lost_with_its_locks_and_follows_a_rename() {
     let moved = lock("k", 1).await;
     locks.rename("k", "new").await.unwrap();
     assert!(!locks.is_lost(&released) && !locks.is_lost(&moved));
-    // A mount of another datacenter can replace the objects.
+    // Any client can delete the objects.
     for key in store.keys() {
         store.client().delete("b", &key).await.unwrap();
     }
