@@ -126,7 +126,9 @@ impl Request {
 
     fn signed(&self, cluster: &Cluster, node: &Node) -> http::Request<Bytes> {
         let port = node.machine.port + u16::from(self.is_rest);
-        let head = http::Request::builder().method(self.method).uri(format!("http://127.0.0.1:{port}{}", self.path));
+        // The copy of a conflicting file has spaces in its key.
+        let uri = format!("http://127.0.0.1:{port}{}", self.path.replace(' ', "%20"));
+        let head = http::Request::builder().method(self.method).uri(uri);
         let head = self.headers.iter().fold(head, |head, (name, value)| head.header(*name, value));
         let head = if self.method == "PUT" { head.header("content-length", self.body.len()) } else { head };
         let signers = match self.sender {
