@@ -25,6 +25,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(new_decider_waits_for_earlier_writes, shape(3, 1), MandateBeforeWrites),
         scenario!(new_node_decides_nothing, shape(2, 1)),
         scenario!(released_lock_is_taken_again_at_once, spread(2)),
+        scenario!(forwarded_commit_follows_its_files, spread(2)),
         scenario!(conditional_delete_keeps_a_newer_write, shape(2, 1), MatchedDeleteIsOrdinary),
         scenario!(forgotten_decider_has_one_heir, spread(3)),
         scenario!(removed_decider_has_one_heir, spread(3)),
@@ -183,6 +184,22 @@ async fn released_lock_is_taken_again_at_once(scene: Scene<'_>) -> Result<()> {
     scene.call("dc-b", create("lock", 11), 503).await?;
     scene.heal_links(cut)?;
     scene.insist("dc-b", create("lock", 12)).await.map(drop)
+}
+
+/// The keys fall into all partitions. One has a long log to send.
+async fn forwarded_commit_follows_its_files(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.impair("dc-a", "dc-b", Link { us_per_byte: 20, ..Link::default() })?;
+    for size in 1..7 {
+        let file = format!("file-{size}");
+        for _ in 0..20 {
+            scene.call("dc-b", put(&file, 1).header("x-amz-meta-long", "x".repeat(1_500)), 200).await?;
+        }
+        scene.put("dc-b", &file, 2).await?;
+        scene.call("dc-b", create(&format!("commit-{size}"), size), 200).await?;
+        scene.expect("dc-a", &file, Some(2)).await?;
+    }
+    Ok(())
 }
 
 async fn conditional_delete_keeps_a_newer_write(scene: Scene<'_>) -> Result<()> {

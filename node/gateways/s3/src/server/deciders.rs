@@ -110,11 +110,11 @@ pub(crate) async fn decided_elsewhere(
     context: &RequestContext,
 ) -> S3Result<Response<Body>> {
     let written = match context.target.key().parse() {
-        Ok(key) if !parts.headers.contains_key(COPY_SOURCE) => {
-            objects.buckets().positions_for(bucket, &key).await.map_err(|error| object_error(error, Some(context)))?
+        Ok(key) => {
+            let positions = objects.buckets().positions_for(decider, bucket, &key).await;
+            positions.map_err(|error| object_error(error, Some(context)))?
         }
-        // The source of a copy may be in any partition.
-        _ => WrittenPositions::Many,
+        Err(_) => WrittenPositions::Many,
     };
     parts.extensions.insert(Sender { datacenter: objects.rows().datacenter(), written });
     let exchange = forwarded(forward, decider, Why::Decider, streaming(parts, body), context);
@@ -149,7 +149,7 @@ pub(crate) async fn unless_deposed(
 }
 
 /// Waits for the writes that the sender of a forwarded request had acknowledged. So a lock that a plain DELETE has
-/// released there can be taken again at once.
+/// released there can be taken again at once, and no commit is visible before its files.
 ///
 /// # Errors
 /// `ServiceUnavailable` if they do not arrive in time.

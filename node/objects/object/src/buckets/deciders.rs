@@ -55,16 +55,26 @@ impl Buckets {
         self.may_store_anywhere(bucket, class).then_some(decider)
     }
 
-    /// The ends of this datacenter's logs that a decider needs for a write of `key`: those of the key and the catalog.
+    /// The ends of this datacenter's logs that `decider` needs for a write of `key`. A commit names files in all
+    /// partitions. The list leaves out what the decider has reported, except for the key and the catalog.
     ///
     /// # Errors
     /// `Unavailable`.
-    pub async fn positions_for(&self, bucket: BucketId, key: &ObjectKey) -> Result<WrittenPositions, ObjectError> {
-        let (own, partitions) = (self.rows.datacenter(), [self.rows.partition(bucket, key), PartitionId::CATALOG]);
-        let ends = try_join_all(partitions.map(|it| self.rows.query(it, query::LastStamps { own }))).await?;
-        let mut positions = WrittenPositions::default();
+    pub async fn positions_for(
+        &self,
+        decider: DatacenterId,
+        bucket: BucketId,
+        key: &ObjectKey,
+    ) -> Result<WrittenPositions, ObjectError> {
+        let (own, named) = (self.rows.datacenter(), [self.rows.partition(bucket, key), PartitionId::CATALOG]);
+        let partitions: Vec<_> = self.rows.meta().partitions().collect();
+        let ends = try_join_all(partitions.iter().map(|it| self.rows.query(*it, query::LastStamps { own }))).await?;
+        let (mut positions, reported) =
+            (WrittenPositions::default(), self.rows.others().reported_watermark(own, decider));
         for (partition, stamps) in partitions.into_iter().zip(ends) {
-            if let Some(last) = stamps.iter().find(|stamp| stamp.datacenter == own) {
+            if let Some(last) = stamps.iter().find(|stamp| stamp.datacenter == own)
+                && (last.timestamp > reported || named.contains(&partition))
+            {
                 positions.note(partition, last.timestamp);
             }
         }
