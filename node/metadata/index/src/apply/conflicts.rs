@@ -25,6 +25,10 @@ impl Apply<'_, '_> {
         winner: Stamp,
         loser: &ObjectVersion,
     ) -> Result<(), MachineError> {
+        // No user has written it.
+        if self.level() > FeatureLevel::FIRST && crate::is_bookkeeping(key) {
+            return Ok(());
+        }
         let lost = LostWrite::from(&loser.kind);
         if loser.stamp.datacenter == self.datacenter()
             && self.level() > FeatureLevel::FIRST

@@ -22,6 +22,7 @@ use crate::buckets::row::BucketHome;
 use crate::buckets::write_freezes::{WriteFreezeAttempt, WriteFreezeRow};
 use crate::command::{Outcome, Refusal};
 use crate::conflicts::ConflictRow;
+use crate::deciders::mandate;
 use crate::keys;
 use crate::kv::KvRead;
 use crate::objects::row::VersionKind;
@@ -171,7 +172,10 @@ pub(super) fn record_if_late(
     let home = row.home.filter(|home| home.datacenter == Some(apply.datacenter()));
     // During a move, the next home may already accept writes, and their stamps are later than the takeover.
     let Some(home) = home.filter(|home| row.attempts.is_empty() || write < home.changed) else { return Ok(()) };
-    if Planted::LateWriteNotListed.is_enabled() {
+    // That datacenter has taken the bucket back, and the catalog here does not know it yet.
+    let takeover = mandate(apply.view, bucket)?.and_then(|mandate| mandate.takeover);
+    let is_rightful = takeover.is_some_and(|it| it.began.datacenter == write.datacenter && it.began < write);
+    if is_rightful || Planted::LateWriteNotListed.is_enabled() {
         return Ok(());
     }
     let late = ConflictRow::Late { bucket, key: key.clone(), takeover: home.changed, write, kind: kind.into() };
