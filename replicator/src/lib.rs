@@ -61,5 +61,5 @@ pub use stream::{Effect, Event, HoldReason, Stream, StreamState};
 pub use survivors::{Difference, Remains, Survivors};
 pub use views::election::{Ballot, Count, Election, Motion, Vote, Votes};
 pub use views::keeping::{FAILOVER_MEMBERS_MIN, Outlook, Presence};
-pub use views::{Arrived, Confirmation, Reign, View};
+pub use views::{Arrived, Confirmation, Probed, Reign, View};
 pub use watermark::{DataWatermark, RegistryReport, VolumeReport, WatermarkHold, meta_watermark};

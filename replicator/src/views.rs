@@ -43,6 +43,16 @@ pub struct Arrived {
     pub bytes: Timestamp,
 }
 
+/// The reply to a probe.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Probed {
+    pub incarnation: Incarnation,
+    /// All that the datacenter has confirmed before, or more.
+    pub arrived: Vec<Arrived>,
+    /// See `Presence::is_unfit`.
+    pub is_unfit: bool,
+}
+
 /// The reply of a datacenter that was asked whether it has some writes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Confirmation {

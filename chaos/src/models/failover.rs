@@ -97,7 +97,7 @@ impl World {
         let (random, site, is_calm) = (&mut self.random, &self.sites[&own], self.attempts.is_multiple_of(2));
         let presence = |(id, other): (&DatacenterId, &Site)| {
             let silent_ms = if *id != own && !is_calm && random.chance(400) { 60_000 } else { 0 };
-            (*id, Presence { silent_ms, last: Some((Incarnation(other.incarnation), 0)) })
+            (*id, Presence { silent_ms, last: Some((Incarnation(other.incarnation), 0)), ..Presence::default() })
         };
         let (members, all) = (self.sites.iter().map(presence).collect(), self.sites.keys().copied().collect());
         // A site that knows a later view confirms nothing, but its keeper then loses the election anyway.

@@ -66,6 +66,7 @@ pub struct Request {
     sender: Sender,
     headers: Vec<(&'static str, String)>,
     body: Bytes,
+    timeout: Duration,
 }
 
 impl Request {
@@ -77,6 +78,7 @@ impl Request {
             sender: Sender::Administrator,
             headers: Vec::new(),
             body: Bytes::new(),
+            timeout: TIMEOUT,
         }
     }
 
@@ -90,6 +92,11 @@ impl Request {
 
     pub fn by(self, sender: Sender) -> Self {
         Self { sender, ..self }
+    }
+
+    /// Waits as long as the usual SDKs.
+    pub fn patient(self) -> Self {
+        Self { timeout: Duration::from_secs(60), ..self }
     }
 
     pub fn naming(self, value: Value) -> Self {
@@ -158,7 +165,7 @@ impl Request {
         let (began, sites) = (cluster.now(), cluster.datacenters());
         let sites: Vec<_> = sites.iter().chain([&node.datacenter]).map(|it| (it, it.site.get())).collect();
         let (mut status, headers, body) =
-            match cluster.connections.http.call(request, TIMEOUT).await.map(http::Response::into_parts) {
+            match cluster.connections.http.call(request, self.timeout).await.map(http::Response::into_parts) {
                 Ok((head, body)) => (head.status.as_u16(), head.headers, body),
                 Err(error) => (0, HeaderMap::new(), error.to_string().into()),
             };

@@ -19,6 +19,8 @@ const SUCCEED_MS: u64 = 6_000;
 /// A datacenter joins when its lag is at most the first time, and leaves above the second. At rest it has up to 4 s.
 const JOIN_LAG_MS_MAX: u64 = 6_000;
 const LAG_MS_MAX: u64 = 12_000;
+/// A standby that no other one can replace leaves only when it has made no progress for so long.
+const STALL_MS_MAX: u64 = 120_000;
 
 /// What a datacenter has observed of a member.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -27,6 +29,10 @@ pub struct Presence {
     pub silent_ms: u64,
     /// From its last response: its incarnation, and the age of the observer's oldest write that it may miss.
     pub last: Option<(Incarnation, u64)>,
+    /// For how long that write has been the oldest one.
+    pub stalled_ms: u64,
+    /// It can't keep all bytes: its disks are full, or it is being rebuilt.
+    pub is_unfit: bool,
 }
 
 impl Presence {
@@ -109,13 +115,17 @@ impl Outlook {
             // Without a keeper, nobody would replace a reign that has not reached the others.
             return Some(View { epoch: view.epoch + 1, in_step: [].into(), joining: [].into(), ..next });
         }
-        let lag_ms = |it: &DatacenterId| self.members[it].last.map_or(0, |(_, lag_ms)| lag_ms);
-        let follows = |it: &DatacenterId| !self.members[it].is_silent() && lag_ms(it) <= LAG_MS_MAX;
-        let stays = |it: &DatacenterId| {
-            *it == self.own || (self.is_intact(view, *it) && self.copies.contains(it) && follows(it))
+        let stays = |it: DatacenterId, may_lag: bool| {
+            let follows = |it: &Presence| {
+                let is_near = it.last.is_none_or(|(_, lag_ms)| lag_ms <= LAG_MS_MAX);
+                !it.is_silent() && !it.is_unfit && (is_near || (may_lag && it.stalled_ms <= STALL_MS_MAX))
+            };
+            it == self.own || (self.is_intact(view, it) && self.copies.contains(&it) && follows(&self.members[&it]))
         };
-        next.in_step.retain(stays);
-        next.joining.retain(stays);
+        // A congested link must not end the protection, so writes rather wait.
+        let is_irreplaceable = self.close_standbys(view).next().is_none();
+        next.in_step.retain(|it| stays(*it, is_irreplaceable));
+        next.joining.retain(|it| stays(*it, false));
         for datacenter in next.joining.clone() {
             let has_source = datacenter == self.own || view.in_step.contains(&self.own);
             if has_source && (self.caught_up.contains(&datacenter) || Planted::StandbyNotCaughtUp.is_enabled()) {
@@ -123,10 +133,24 @@ impl Outlook {
                 next.in_step.insert(datacenter);
             }
         }
-        let responds = |it: &&DatacenterId| self.members.get(it).is_some_and(|it| it.responding().is_some());
-        let close = self.copies.iter().filter(responds).filter(|it| lag_ms(it) <= JOIN_LAG_MS_MAX);
-        next.joining.extend(close.filter(|it| !next.in_step.contains(it)));
+        next.joining.extend(self.copies.iter().filter(|it| self.is_close(**it) && !next.in_step.contains(it)));
         (next != *view).then_some(View { epoch: view.epoch + 1, ..next })
+    }
+
+    /// The standby to which the keeper moves a decider that responds, but is unfit.
+    pub fn relief(&self, view: &View) -> Option<DatacenterId> {
+        let decider = self.members.get(&self.decider).filter(|it| it.is_unfit && self.wants_failover())?;
+        decider.responding().and(self.close_standbys(view).next())
+    }
+
+    fn close_standbys<'o>(&'o self, view: &'o View) -> impl Iterator<Item = DatacenterId> + 'o {
+        view.in_step.iter().copied().filter(|it| *it != self.decider && self.is_intact(view, *it) && self.is_close(*it))
+    }
+
+    /// Whether a datacenter could join.
+    fn is_close(&self, datacenter: DatacenterId) -> bool {
+        let presence = self.members.get(&datacenter).filter(|it| it.responding().is_some() && !it.is_unfit);
+        presence.and_then(|it| it.last).is_some_and(|(_, lag_ms)| lag_ms <= JOIN_LAG_MS_MAX)
     }
 
     /// The view when no datacenter is in step. Its reign deposes nobody, so it needs all members.

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use meridian_simulator::Link;
+use meridian_simulator::{FREE_BYTES, Link};
 use serde_json::json;
 
 use super::deciders::{create, decider, race};
@@ -29,6 +29,10 @@ pub fn all() -> Vec<Scenario> {
         scenario!(standby_that_was_dropped_waits_for_an_operator, spread(2)),
         scenario!(standby_has_the_files_of_a_commit, spread(3)),
         scenario!(standby_is_dropped_if_only_it_is_cut_off, spread(3)),
+        scenario!(standby_stays_on_a_congested_link, spread(2)),
+        scenario!(standby_relieves_full_disks, spread(3)),
+        scenario!(standby_is_rebuilt_before_it_counts, spread(2)),
+        scenario!(standby_gives_a_home_back_without_conflicts, spread(3)),
         scenario!(standby_setting_is_obeyed_or_refused, spread(2)),
     ]
 }
@@ -184,6 +188,69 @@ async fn standby_is_dropped_if_only_it_is_cut_off(scene: Scene<'_>) -> Result<()
     standbys(scene, "dc-c", &["dc-c"]).await?;
     scene.heal_links(cut)?;
     standbys(scene, "dc-c", &["dc-b", "dc-c"]).await
+}
+
+/// Each large write occupies the link for 25 s.
+async fn standby_stays_on_a_congested_link(scene: Scene<'_>) -> Result<()> {
+    begin_with_witness(scene).await?;
+    scene.impair("dc-a", "dc-b", Link { us_per_byte: 2, ..Link::default() })?;
+    scene.call("dc-a", create("large", 12_000_000).patient(), 200).await?;
+    scene.call("dc-a", put("file", 12_000_001).patient(), 200).await?;
+    scene.call("dc-a", create("commit", FIRST).patient(), 200).await?;
+    scene.kill("dc-a").await?;
+    scene.until(async || scene.send("dc-b", create("commit", 1)).await.status, |status| *status == 412).await?;
+    for (key, size) in [("large", 12_000_000), ("file", 12_000_001), ("commit", FIRST)] {
+        scene.expect("dc-b", key, Some(size)).await?;
+    }
+    scene.start("dc-a");
+    Ok(())
+}
+
+async fn standby_relieves_full_disks(scene: Scene<'_>) -> Result<()> {
+    begin(scene).await?;
+    let set_free = |place, bytes| scene.simulator().disk_faults(scene.node(place).machine.number).set_free(Some(bytes));
+    for (full, rest, size) in [("dc-a", "dc-c", FIRST), ("dc-b", "dc-c", FIRST + 1)] {
+        set_free(full, 300 << 20);
+        standbys(scene, "dc-c", &[rest]).await?;
+        scene.call("dc-c", create(full, size), 200).await?;
+        set_free(full, FREE_BYTES);
+        scene.shown("dc-c", "bucket show bucket", |it| it["standbys"][0] == full).await?;
+        scene.run("dc-c", "bucket set bucket --home dc-b").await?;
+    }
+    Ok(())
+}
+
+/// Its own old bytes take half a minute to return.
+async fn standby_is_rebuilt_before_it_counts(scene: Scene<'_>) -> Result<()> {
+    begin_with_witness(scene).await?;
+    let sizes = [1_000_000, 1_000_001, 1_000_002];
+    for size in sizes {
+        scene.call("dc-a", create(&size.to_string(), size), 200).await?;
+    }
+    scene.change_disks("dc-a", DiskChange::Wipe).await?;
+    standbys(scene, "dc-b", &[]).await?;
+    scene.impair("dc-a", "dc-b", Link { us_per_byte: 10, ..Link::default() })?;
+    scene.start("dc-a");
+    standbys(scene, "dc-b", &["dc-a"]).await?;
+    scene.kill("dc-b").await?;
+    expect_sizes(scene, "dc-a", &sizes).await.map(|()| scene.start("dc-b"))
+}
+
+async fn standby_gives_a_home_back_without_conflicts(scene: Scene<'_>) -> Result<()> {
+    begin(scene).await?;
+    scene.run("dc-a", "bucket set bucket --home dc-a").await?;
+    for (home, heir) in [("dc-a", "dc-b"), ("dc-b", "dc-a")] {
+        scene.settle().await?;
+        scene.kill(home).await?;
+        scene.shown(heir, "bucket show bucket", |it| it["home"] == heir).await?;
+        scene.insist(heir, put(heir, 1)).await?;
+        scene.start(home);
+        standbys(scene, heir, &[home, "dc-c"]).await?;
+    }
+    scene.settle().await?;
+    let conflicts = scene.json("dc-b", "replication conflicts").await;
+    ensure!(conflicts == json!([]), "{conflicts}");
+    Ok(())
 }
 
 async fn standby_setting_is_obeyed_or_refused(scene: Scene<'_>) -> Result<()> {

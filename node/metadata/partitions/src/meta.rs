@@ -376,6 +376,12 @@ impl Meta {
         self.slot(partition).is_ok_and(|slot| slot.route.lags() && !slot.route.is_current())
     }
 
+    /// Whether the disk of this node's replica is so full that it logs nothing.
+    pub fn is_out_of_room(&self, partition: PartitionId) -> bool {
+        self.slot(partition)
+            .is_ok_and(|slot| slot.route.here().is_some_and(|it| it.room() == meridian_env::Room::Nothing))
+    }
+
     /// Whether this node has a replica of the partition.
     pub fn is_here(&self, partition: PartitionId) -> bool {
         self.slot(partition).is_ok_and(|slot| slot.group().is_ok())

@@ -10,7 +10,7 @@ use futures::future::try_join_all;
 use meridian_env::entropy;
 use meridian_index::{CatalogOperation, Outcome, ViewCall, ViewReply, query};
 use meridian_object::ForeignError;
-use meridian_replicator::{Arrived, Confirmation};
+use meridian_replicator::{Arrived, Confirmation, Probed};
 use meridian_types::encoding::{decode_message, encode_message};
 use meridian_types::{BucketId, DatacenterId, PartitionId, Timestamp};
 use meridian_wire::call;
@@ -85,6 +85,7 @@ impl FailoverCalls {
         }
         let (meta, catalog) = (&self.local.meta, PartitionId::CATALOG);
         match asked {
+            ViewCall::Probe if meta.is_out_of_room(catalog) => Err(Status::unavailable("its disk is full")),
             ViewCall::Probe => {
                 let (_, incarnation) =
                     meta.query(catalog, query::ViewOf { bucket: BucketId([0; 16]) }).await.map_err(unavailable)?;
@@ -93,7 +94,10 @@ impl FailoverCalls {
                     let (rows, bytes) = self.progress.watermarks.of(&source);
                     Arrived { origin: source.id(), rows, bytes }
                 });
-                Ok(ViewReply::Probe(incarnation, arrived.collect()))
+                let nodes = self.local.control.segment_nodes();
+                let has_room = nodes.values().any(|it| it.is_member() && it.node.free_bytes > 0);
+                let is_unfit = !has_room || self.local.rebuild().is_some();
+                Ok(ViewReply::Probe(Probed { incarnation, arrived: arrived.collect(), is_unfit }))
             }
             ViewCall::Vote(bucket, motion) => {
                 let vote = CatalogOperation::Vote { bucket, motion };

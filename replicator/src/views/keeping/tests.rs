@@ -12,7 +12,7 @@ fn set(ids: &[u8]) -> BTreeSet<DatacenterId> {
 
 /// The decider is 1, and 3 keeps no copies.
 fn outlook(own: u8, silent_ms: [u64; 3]) -> Outlook {
-    let presence = |silent_ms| Presence { silent_ms, last: Some((Incarnation(0), 0)) };
+    let presence = |silent_ms| Presence { silent_ms, last: Some((Incarnation(0), 0)), ..Presence::default() };
     let (members, copies) = ((1..).map(dc).zip(silent_ms.map(presence)).collect(), set(&[1, 2]));
     let (own, decider, needed, caught_up) = (dc(own), dc(1), set(&[1]), set(&[]));
     Outlook { own, decider, is_wanted: true, members, copies, needed, is_agreed: true, caught_up }
@@ -48,13 +48,32 @@ fn the_decider_drops_its_standby_sooner_than_that_takes_over() {
 }
 
 #[test]
-fn a_standby_that_lags_or_has_lost_its_disks_is_not_in_step() {
-    for (last, joining) in [((Incarnation(0), LAG_MS_MAX + 1), set(&[])), ((Incarnation(1), 0), set(&[2]))] {
-        let mut keeper = outlook(1, [0; 3]);
-        keeper.members.insert(dc(2), Presence { silent_ms: 0, last: Some(last) });
-        let next = keeper.next_view(Some(&ready())).unwrap();
-        assert_eq!((next.in_step, next.joining, next.voters[&dc(2)]), (set(&[1]), joining, last.0));
+fn the_last_standby_may_lag_but_not_stall_fill_up_or_lose_its_disks() {
+    let lagging = Presence { last: Some((Incarnation(0), LAG_MS_MAX + 1)), ..Presence::default() };
+    let next = |presence, copies: &[u8]| {
+        let (mut keeper, view) = (outlook(1, [0; 3]), View { in_step: set(copies), ..ready() });
+        keeper.members.insert(dc(2), presence);
+        let next = Outlook { copies: set(copies), ..keeper }.next_view(Some(&view));
+        next.map(|next| (next.in_step, next.joining, next.voters[&dc(2)].0))
+    };
+    assert_eq!(next(lagging, &[1, 2]), None);
+    assert_eq!(next(lagging, &[1, 2, 3]), Some((set(&[1, 3]), set(&[]), 0)));
+    let healthy = Presence { last: Some((Incarnation(0), 0)), ..lagging };
+    for dropped in [Presence { stalled_ms: STALL_MS_MAX + 1, ..lagging }, Presence { is_unfit: true, ..healthy }] {
+        assert_eq!(next(dropped, &[1, 2]), Some((set(&[1]), set(&[]), 0)));
     }
+    let rebuilt = Presence { last: Some((Incarnation(1), 0)), ..healthy };
+    assert_eq!(next(rebuilt, &[1, 2]), Some((set(&[1]), set(&[2]), 1)));
+}
+
+#[test]
+fn an_unfit_decider_is_relieved_by_a_fit_standby() {
+    let relief = |unfit: &[u8]| {
+        let mut keeper = outlook(1, [0; 3]);
+        keeper.members.iter_mut().for_each(|(id, presence)| presence.is_unfit = set(unfit).contains(id));
+        keeper.relief(&ready())
+    };
+    assert_eq!([relief(&[]), relief(&[1]), relief(&[1, 2])], [None, Some(dc(2)), None]);
 }
 
 #[test]

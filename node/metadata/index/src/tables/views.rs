@@ -2,8 +2,8 @@
 //!
 //! Invariant: a row has a view that was chosen, and a merge keeps the later one.
 
-use meridian_replicator::{Arrived, Confirmation, Motion, View, Vote, Votes};
-use meridian_types::{BucketId, Incarnation, Stamp};
+use meridian_replicator::{Arrived, Confirmation, Motion, Probed, View, Vote, Votes};
+use meridian_types::{BucketId, Stamp};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
@@ -66,8 +66,7 @@ pub enum ViewCall {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum ViewReply {
-    /// With all that the datacenter has confirmed before, or more.
-    Probe(Incarnation, Vec<Arrived>),
+    Probe(Probed),
     Vote(Box<Vote>),
     Confirm(Box<Confirmation>),
 }
@@ -75,6 +74,7 @@ pub enum ViewReply {
 #[cfg(test)]
 mod tests {
     use meridian_replicator::{Ballot, Reign};
+    use meridian_types::Incarnation;
 
     use super::*;
     use crate::record::Row;

@@ -12,13 +12,13 @@ use meridian_env::Backoff;
 use meridian_index::{BucketRow, SettingChange, query};
 use meridian_replicator::{Outlook, Presence, View};
 use meridian_rows::ObjectError;
-use meridian_types::{BucketId, DatacenterId, Incarnation, PartitionId};
+use meridian_types::{BucketId, DatacenterId, PartitionId, Timestamp};
 use meridian_workers::{Next, WorkError, Worker};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Buckets;
-use super::views::{probe, standing};
+use super::views::{presence_of, probe};
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_INTERVAL: Duration = Duration::from_millis(900);
@@ -36,7 +36,9 @@ struct Watch {
     due: Option<Instant>,
     /// When the first of the failed probes began, and when the last one ended.
     failed: Option<(Instant, Instant)>,
-    last: Option<(Incarnation, u64)>,
+    last: Presence,
+    /// Up to when it has the writes of this datacenter, and when that has last changed.
+    arrived: Option<(Timestamp, Instant)>,
 }
 
 pub(crate) struct ViewKeeper {
@@ -59,17 +61,22 @@ impl ViewKeeper {
             let watch = watches.entry(member).or_insert_with(|| Watch { due: Some(now), ..Watch::default() });
             let silence = watch.failed.map(|(first, last)| now.min(last + SILENCE_ASSUMED_MAX) - first);
             let silent_ms = silence.map_or(0, |silence| silence.as_millis().max(1) as u64);
-            presence.insert(member, Presence { silent_ms, last: watch.last });
+            presence.insert(member, Presence { silent_ms, ..watch.last });
             if watch.due.take_if(|due| *due <= now).is_none() {
                 continue;
             }
             let (rows, watches) = (self.buckets.rows.clone(), Arc::clone(&self.watches));
             meridian_env::spawn(async move {
-                let found = probe(&rows, member).await.map(|reply| standing(&rows, member, reply));
+                let found = probe(&rows, member).await.map(|reply| presence_of(&rows, member, &reply));
                 if let Some(watch) = watches.lock().get_mut(&member) {
                     let first = watch.failed.map_or(now, |(first, _)| first);
                     watch.failed = found.is_none().then(|| (first, Instant::now()));
-                    (watch.due, watch.last) = (Some(now + PROBE_INTERVAL), found.or(watch.last));
+                    watch.due = Some(now + PROBE_INTERVAL);
+                    if let Some((presence, arrived)) = found {
+                        let since = watch.arrived.filter(|it| it.0 == arrived).map_or(now, |(_, since)| since);
+                        watch.arrived = Some((arrived, since));
+                        watch.last = Presence { stalled_ms: (now - since).as_millis() as u64, ..presence };
+                    }
                 }
             });
         }
@@ -87,7 +94,7 @@ impl ViewKeeper {
                 }
                 if is_keeper {
                     if let Err(error) = self.replace_decider(row, view, &outlook).await {
-                        tracing::warn!(bucket = %row.name, %error, "a deposed decider is not replaced yet");
+                        tracing::warn!(bucket = %row.name, %error, "a failed decider is not replaced yet");
                     }
                     outlook.caught_up = self.caught_up(row.id, view, &outlook).await?;
                 }
@@ -130,9 +137,15 @@ impl ViewKeeper {
         Ok(())
     }
 
-    /// Makes this datacenter the decider or the home, if that is deposed and still silent.
+    /// Makes this datacenter the decider or the home, if that is deposed and still silent. An unfit one hands over.
     async fn replace_decider(&self, row: &BucketRow, view: &View, outlook: &Outlook) -> Result<(), ObjectError> {
         let (silent, buckets) = (outlook.silent(), &self.buckets);
+        match outlook.relief(view).filter(|_| outlook.is_agreed) {
+            Some(to) if row.settings.home.is_none() => return buckets.name_decider(row, outlook.decider, to).await,
+            // The move of a home needs all members.
+            Some(to) if silent.is_empty() => return buckets.set_home(&row.name, Some(to)).await.map(drop),
+            _ => {}
+        }
         let is_replaced = |id| silent.contains(&id) && view.reign.deposed.contains(&id);
         if !outlook.needed.is_disjoint(&silent) || !is_replaced(row.settings.home.unwrap_or(outlook.decider)) {
             return Ok(());
@@ -156,8 +169,8 @@ impl ViewKeeper {
         let responds = |id: &DatacenterId| outlook.members.get(id).is_some_and(|it| it.responding().is_some());
         let mut joining: BTreeSet<_> = view.joining.iter().copied().filter(responds).collect();
         let wanted = if view.in_step.contains(&own) && !joining.is_empty() {
-            let Some((_, arrived)) = probe(rows, own).await else { return Ok(BTreeSet::new()) };
-            [arrived, rows.stored_in([own].into(), true).await?].concat()
+            let Some(probed) = probe(rows, own).await else { return Ok(BTreeSet::new()) };
+            [probed.arrived, rows.stored_in([own].into(), true).await?].concat()
         } else if joining.contains(&own) && outlook.is_agreed {
             joining = [own].into();
             let others = &outlook.members.keys().copied().collect::<BTreeSet<_>>() - &view.reign.deposed;
@@ -166,7 +179,9 @@ impl ViewKeeper {
         } else {
             return Ok(BTreeSet::new());
         };
-        Ok(&joining - &rows.unconfirmed(bucket, view, joining.clone(), &wanted).await?)
+        let unconfirmed = rows.unconfirmed(bucket, view, &joining, &wanted).await?;
+        joining.retain(|id| !unconfirmed.contains_key(id));
+        Ok(joining)
     }
 }
 

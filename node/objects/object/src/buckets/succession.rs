@@ -12,11 +12,12 @@ use meridian_index::{
     BucketRange, BucketRow, Capability, Mandate, Outcome, SettingChange, Sites, Succession, TakeoverOperation, query,
 };
 use meridian_rows::ObjectError;
-use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId, Timestamp};
+use meridian_types::{BucketId, BucketName, DatacenterId, FeatureLevel, PartitionId, Timestamp};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Buckets;
 use super::takeover::PROBE_WAIT;
+use super::views::probe;
 
 const AGREEMENT_WAIT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -57,7 +58,9 @@ impl Buckets {
             return Err(ObjectError::InvalidArgument { argument: "datacenter", reason });
         };
         let mut silent = self.silent_among(&others).await;
-        let is_forced = silent.remove(&from);
+        let has_probes = self.rows.meta().feature_level() > FeatureLevel::FIRST;
+        // With a full disk it responds, but can't hand over.
+        let is_forced = silent.remove(&from) || (has_probes && probe(&self.rows, from).await.is_none());
         if !silent.is_empty() {
             let names = self.listed(&silent);
             return Err(ObjectError::unavailable(format!(

@@ -9,27 +9,29 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use meridian_boxed::boxed;
 use meridian_index::{BucketRow, TakeoverOperation, ViewCall, ViewReply, query};
-use meridian_replicator::{Arrived, Ballot, Count, Election, Outlook, Presence, View};
+use meridian_replicator::{Ballot, Count, Election, Outlook, Presence, Probed, View};
 use meridian_rows::{ObjectError, Rows};
-use meridian_types::{BucketId, DatacenterId, Incarnation, PartitionId, Timestamp};
+use meridian_types::{BucketId, DatacenterId, PartitionId, Timestamp};
 
 use super::Buckets;
 
 /// So many rounds of one election may be beaten by others.
 const ROUNDS_MAX: usize = 4;
 
-/// The incarnation of a member and what has arrived there. `None` if it does not respond.
-pub(super) async fn probe(rows: &Rows, member: DatacenterId) -> Option<(Incarnation, Vec<Arrived>)> {
+/// `None` if the member does not respond, or can't store a vote.
+pub(super) async fn probe(rows: &Rows, member: DatacenterId) -> Option<Probed> {
     match rows.others().call_about_view(member, ViewCall::Probe).await {
-        Ok(ViewReply::Probe(incarnation, arrived)) => Some((incarnation, arrived)),
+        Ok(ViewReply::Probe(probed)) => Some(probed),
         _ => None,
     }
 }
 
-/// The part of a probe's reply that `Presence::last` has.
-pub(super) fn standing(rows: &Rows, member: DatacenterId, reply: (Incarnation, Vec<Arrived>)) -> (Incarnation, u64) {
-    let own = reply.1.iter().find(|it| it.origin == rows.datacenter()).map_or(Timestamp::ZERO, |it| it.bytes);
-    (reply.0, if member == rows.datacenter() { 0 } else { rows.wall().ms_since(own) })
+/// What one reply shows of a member, and the time up to which it has the writes of this datacenter.
+pub(super) fn presence_of(rows: &Rows, member: DatacenterId, probed: &Probed) -> (Presence, Timestamp) {
+    let arrived =
+        probed.arrived.iter().find(|it| it.origin == rows.datacenter()).map_or(Timestamp::ZERO, |it| it.bytes);
+    let lag_ms = if member == rows.datacenter() { 0 } else { rows.wall().ms_since(arrived) };
+    (Presence { last: Some((probed.incarnation, lag_ms)), is_unfit: probed.is_unfit, ..Presence::default() }, arrived)
 }
 
 impl Buckets {
@@ -118,8 +120,7 @@ impl Buckets {
             let Some(view) = view.filter(|view| !view.is_off()) else { return Ok(false) };
             let members: Vec<_> = self.rows.sites()?.taking_part().filter(|id| *id != from).collect();
             let probes = members.into_iter().map(|id| async move {
-                let last = probe(&self.rows, id).await.map(|reply| standing(&self.rows, id, reply));
-                (id, Presence { silent_ms: 0, last })
+                (id, probe(&self.rows, id).await.map(|it| presence_of(&self.rows, id, &it).0).unwrap_or_default())
             });
             let outlook = self.outlook(row, &join_all(probes).await.into_iter().collect())?;
             let forced = outlook.forced_view(Some(&view), [from].into());

@@ -21,14 +21,14 @@ use tokio::time::Instant;
 
 use super::Rows;
 use super::small_bodies::PendingBody;
-use super::standbys::Awaited;
+use super::standbys::{Awaited, StandbyWait};
 use crate::error::{ObjectError, meta_error};
 use crate::refusals::RefusalCode;
 use crate::request_trace::MandateNeed;
 use crate::request_trace::RequestSender;
 
 /// How long one mutation is retried, including elections.
-const PROPOSE_WAIT: Duration = Duration::from_secs(10);
+pub(super) const PROPOSE_WAIT: Duration = Duration::from_secs(10);
 /// For this long after its start, a request may change objects without another look at its credentials.
 const SENDER_AGE_MAX: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
@@ -132,17 +132,18 @@ impl Rows {
         if let Some(need) = need.clone().filter(|need| need.decider != self.node.datacenter) {
             self.return_mandate(partition, need);
         }
+        let confirmed = async |need: MandateNeed, awaited| {
+            self.await_standbys(&need, &mut StandbyWait::new(awaited), &mut (Instant::now() + PROPOSE_WAIT)).await
+        };
         if let Some(need) = ended_rename {
             // The rename has succeeded in any case.
-            let _ = self.await_standbys(&need, Awaited::Earlier, deadline).await;
+            let _ = confirmed(need, Awaited::Earlier).await;
         }
         match need.zip(reign).filter(|_| proposed.outcome.is_ok()) {
-            Some((need, reign)) => {
-                match self.await_standbys(&need, Awaited::Row { reign }, deadline + PROPOSE_WAIT).await {
-                    Ok(_) => proposed,
-                    Err(error) => Proposed { outcome: Err(error), certain: false },
-                }
-            }
+            Some((need, reign)) => match confirmed(need, Awaited::Row { reign }).await {
+                Ok(_) => proposed,
+                Err(error) => Proposed { outcome: Err(error), certain: false },
+            },
             None => proposed,
         }
     }
@@ -159,7 +160,7 @@ impl Rows {
     /// Makes the attempts of one proposal. Sets `awaited` to the reign whose standbys must confirm the outcome.
     async fn attempt_until(
         &self,
-        deadline: Instant,
+        mut deadline: Instant,
         partition: PartitionId,
         (mut draft, mut seen): (Draft, Timestamp),
         body: Option<&mut PendingBody>,
@@ -170,7 +171,8 @@ impl Rows {
         let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
         let (mut certain, mut first_above) = (true, seen);
         seen = seen.max(self.node.clock.vouched());
-        let mut is_view_due = need.is_some_and(|need| need.may_have_view);
+        let (mut is_view_due, mut wait) =
+            (need.is_some_and(|need| need.may_have_view), StandbyWait::new(Awaited::Earlier));
         if let Some(body) = body {
             // The standbys get the bytes before the row exists.
             let request = Some(request).filter(|_| !is_view_due);
@@ -182,13 +184,20 @@ impl Rows {
         loop {
             if let Some((need, decided)) = need.zip(draft.decided.as_mut()).filter(|_| std::mem::take(&mut is_view_due))
             {
-                match self.await_standbys(need, Awaited::Earlier, deadline).await {
+                let before = deadline;
+                match self.await_standbys(need, &mut wait, &mut deadline).await {
                     // The outcome of an earlier attempt, under another reign, may be remembered.
                     Ok((reign, _)) if reign != decided.reign && !certain => {
                         return Proposed { outcome: Err(meta_error(MetaError::Unknown { partition })), certain };
                     }
                     Ok((reign, has_standbys)) => (decided.reign, *awaited) = (reign, has_standbys.then_some(reign)),
                     Err(error) => return Proposed { outcome: Err(error), certain },
+                }
+                // `outlast_proposals` counts from the last check.
+                if let Some(sender) = self.trace.sender_older_than(Duration::ZERO).filter(|_| deadline > before)
+                    && let Err(refusal) = check_sender(&*sender, deadline).await
+                {
+                    return Proposed { outcome: Err(refusal), certain };
                 }
             }
             // An attempt that was applied has a stamp above `first_above`. The partition refuses the retry if it may

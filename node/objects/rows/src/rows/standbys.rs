@@ -4,7 +4,7 @@
 //! its sender's datacenter has acknowledged. Its outcome is returned only when they have the row, under a view of the
 //! reign in which it was applied.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
@@ -17,10 +17,13 @@ use meridian_types::{BucketId, DatacenterId, PartitionId, Planted, Timestamp};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Rows;
+use super::propose::PROPOSE_WAIT;
 use crate::error::{ObjectError, meta_error, unexpected};
 use crate::request_trace::MandateNeed;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long a write waits for standbys that respond. It outlasts the time after which a stalled one is dropped.
+const BACKLOG_WAIT: Duration = Duration::from_secs(180);
 
 /// What the standbys must have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,52 +34,82 @@ pub(super) enum Awaited {
     Row { reign: u64 },
 }
 
+/// One wait of a write. If it is repeated, it waits for no newer writes.
+pub(super) struct StandbyWait {
+    awaited: Awaited,
+    wanted: Vec<Arrived>,
+    /// The last result of `Rows::unconfirmed`.
+    missing: BTreeMap<DatacenterId, bool>,
+}
+
+impl StandbyWait {
+    pub(super) fn new(awaited: Awaited) -> Self {
+        Self { awaited, wanted: Vec::new(), missing: BTreeMap::new() }
+    }
+
+    fn is_behind(&self) -> bool {
+        !self.missing.is_empty() && self.missing.values().all(|is_behind| *is_behind)
+    }
+}
+
 impl Rows {
-    /// Returns the reign of the bucket's view, and whether that awaits any datacenter.
+    /// Returns the reign of the bucket's view, and whether that awaits any datacenter. While the standbys respond but
+    /// are behind, it moves `deadline` to at most `PROPOSE_WAIT` from now.
     #[boxed]
     pub(super) async fn await_standbys(
         &self,
         need: &MandateNeed,
-        awaited: Awaited,
-        deadline: Instant,
+        wait: &mut StandbyWait,
+        deadline: &mut Instant,
     ) -> Result<(u64, bool), ObjectError> {
-        let (bucket, mut wanted, mut missing) = (need.decided.succession.bucket, None, BTreeSet::new());
-        let waiting = async {
-            loop {
-                let (view, _) = self.query(PartitionId::CATALOG, query::ViewOf { bucket }).await?;
-                let Some(view) = view else { return Ok((0, false)) };
-                if matches!(awaited, Awaited::Row { reign } if reign != view.reign.number) {
-                    let heir = self.name_of(view.reign.heir);
-                    return Err(ObjectError::unavailable(format!(
-                        "Datacenter {heir} has taken over during this write, which may have succeeded. Retry."
-                    )));
-                }
-                if view.is_off() || Planted::StandbyNotAwaited.is_enabled() {
-                    return Ok((view.reign.number, false));
-                }
-                if wanted.is_none() {
-                    let is_row = awaited != Awaited::Earlier;
-                    let origins = [self.datacenter()].into_iter().chain((!is_row).then_some(need.decided.asker));
-                    wanted = Some(self.stored_in(origins.collect(), !is_row).await?);
-                }
-                let members = view.awaited().collect();
-                missing = self.unconfirmed(bucket, &view, members, wanted.as_deref().unwrap_or_default()).await?;
-                if missing.is_empty() {
-                    return Ok((view.reign.number, true));
-                }
-                sleep(RETRY_PAUSE).await;
+        let latest = Instant::now() + BACKLOG_WAIT;
+        while let Ok(round) = timeout_at(*deadline, self.ask_standbys(need, wait)).await {
+            if let Some(confirmed) = round? {
+                return Ok(confirmed);
             }
+            if wait.is_behind() {
+                *deadline = (*deadline).max(latest.min(Instant::now() + PROPOSE_WAIT));
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        let names: Vec<String> = wait.missing.keys().map(|id| self.name_of(*id)).collect();
+        let names = if names.is_empty() { "its standbys".to_owned() } else { names.join(" and ") };
+        let effect = if wait.awaited == Awaited::Earlier { "Nothing was written" } else { "It may have succeeded" };
+        let cause = match wait.is_behind() {
+            true => "Earlier writes are still on their way there",
+            false => "Writes continue where a majority of the datacenters can be reached",
         };
-        let waited = timeout_at(deadline, waiting).await;
-        waited.unwrap_or_else(|_| {
-            let names: Vec<String> = missing.into_iter().map(|id| self.name_of(id)).collect();
-            let names = if names.is_empty() { "its standbys".to_owned() } else { names.join(" and ") };
-            let effect = if awaited == Awaited::Earlier { "Nothing was written" } else { "It may have succeeded" };
-            Err(ObjectError::unavailable(format!(
-                "This bucket has failover, and the write was not confirmed by {names}. {effect}. Writes continue \
-                 where a majority of the datacenters can be reached. Retry, and see `meridian replication status`."
-            )))
-        })
+        Err(ObjectError::unavailable(format!(
+            "This bucket has failover, and the write was not confirmed by {names}. {effect}. {cause}. Retry, and see \
+             `meridian replication status`."
+        )))
+    }
+
+    /// One round of `await_standbys`. `None` if a confirmation is missing.
+    async fn ask_standbys(
+        &self,
+        need: &MandateNeed,
+        wait: &mut StandbyWait,
+    ) -> Result<Option<(u64, bool)>, ObjectError> {
+        let bucket = need.decided.succession.bucket;
+        let (view, _) = self.query(PartitionId::CATALOG, query::ViewOf { bucket }).await?;
+        let Some(view) = view else { return Ok(Some((0, false))) };
+        if matches!(wait.awaited, Awaited::Row { reign } if reign != view.reign.number) {
+            let heir = self.name_of(view.reign.heir);
+            return Err(ObjectError::unavailable(format!(
+                "Datacenter {heir} has taken over during this write, which may have succeeded. Retry."
+            )));
+        }
+        if view.is_off() || Planted::StandbyNotAwaited.is_enabled() {
+            return Ok(Some((view.reign.number, false)));
+        }
+        if wait.wanted.is_empty() {
+            let is_row = wait.awaited != Awaited::Earlier;
+            let origins = [self.datacenter()].into_iter().chain((!is_row).then_some(need.decided.asker));
+            wait.wanted = self.stored_in(origins.collect(), !is_row).await?;
+        }
+        wait.missing = self.unconfirmed(bucket, &view, &view.awaited().collect(), &wait.wanted).await?;
+        Ok(wait.missing.is_empty().then_some((view.reign.number, true)))
     }
 
     /// All rows that these datacenters have stored so far, and perhaps their bytes.
@@ -95,8 +128,8 @@ impl Rows {
         try_join_all(stored).await.map_err(|error| ObjectError::unavailable(error.to_string()))
     }
 
-    /// Asks `members` once for these writes, and returns those that have not confirmed them under `view`. If one knows
-    /// a later view, that is stored here.
+    /// Asks `members` once for these writes, and returns those that have not confirmed them under `view`, with true
+    /// if they have responded that they are behind. If one knows a later view, that is stored here.
     ///
     /// # Errors
     /// `Unavailable` if it can't be stored.
@@ -105,21 +138,24 @@ impl Rows {
         &self,
         bucket: BucketId,
         view: &View,
-        mut members: BTreeSet<DatacenterId>,
+        members: &BTreeSet<DatacenterId>,
         wanted: &[Arrived],
-    ) -> Result<BTreeSet<DatacenterId>, ObjectError> {
+    ) -> Result<BTreeMap<DatacenterId, bool>, ObjectError> {
+        let mut missing: BTreeMap<_, _> = members.iter().map(|member| (*member, false)).collect();
         let calls = members.iter().copied().map(|member| async move {
             (member, self.others().call_about_view(member, ViewCall::Confirm(bucket, wanted.to_vec())).await)
         });
         for (member, reply) in join_all(calls).await {
             let Ok(ViewReply::Confirm(reply)) = reply else { continue };
             if view.is_confirmed_by(member, &reply) {
-                members.remove(&member);
+                missing.remove(&member);
             } else if let Some(later) = reply.view.filter(|known| known.epoch > view.epoch) {
                 self.learn_view(bucket, later).await?;
+            } else {
+                missing.insert(member, !reply.has_all);
             }
         }
-        Ok(members)
+        Ok(missing)
     }
 
     /// Stores a view that was chosen.
