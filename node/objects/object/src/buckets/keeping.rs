@@ -137,7 +137,7 @@ impl ViewKeeper {
         Ok(())
     }
 
-    /// Makes this datacenter the decider or the home, if that is deposed and still silent. An unfit one hands over.
+    /// Makes this datacenter the decider or the home, if that is deposed and still silent. An unfit one moves.
     async fn replace_decider(&self, row: &BucketRow, view: &View, outlook: &Outlook) -> Result<(), ObjectError> {
         let (silent, buckets) = (outlook.silent(), &self.buckets);
         match outlook.relief(view).filter(|_| outlook.is_agreed) {
